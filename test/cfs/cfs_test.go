@@ -28,7 +28,7 @@ func counted(c *harness.Cluster, writer, reader id.Node) {
 	c.Script(reader, "seq "+last+" | cmp - /srv/count; test $(cat /srv/last) = "+last)
 }
 
-// TestCFS: nodes that live in a root by CFS see each other's writes at once, and nobody notices a role that is killed.
+// TestCFS: nodes with a CFS root see each other's writes at once, and killing a daemon does not affect programs.
 func TestCFS(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)

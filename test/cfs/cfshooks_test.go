@@ -8,8 +8,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestCFSHooks: the hooks of the node that serves the root live in CFS, with the processes of their node alone. One
-// that waits for CFS holds up nothing but itself.
+// TestCFSHooks: hooks on the root's server run in CFS and see only local processes. A hook that waits for CFS blocks
+// nothing else.
 func TestCFSHooks(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
@@ -18,7 +18,7 @@ printf '#!/bin/sh\necho $1 $SSI_NODENAME $(findmnt -no FSTYPE /) $(pgrep -cxf "s
 chmod +x hook; cp hook nodedown.d/note`)
 	c.StartJob(2, "sleeper", "exec sleep 1234")
 	c.WaitOutput(1, "pgrep -cxf 'sleep 1234'", "1")
-	c.Script(2, "cat /srv/hooks") // it has that cached now
+	c.Script(2, "cat /srv/hooks") // node 2 now caches the file
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	c.WaitState(1, 3, api.Down)
 	const down = "before\n3 node3 fuse.cfs 0"

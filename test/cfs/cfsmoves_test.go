@@ -17,8 +17,8 @@ exec(sys.argv[1])
 for line in sys.stdin: print(eval(line))' "$1"; }
 `
 
-// TestCFSMovedLocks: a process moves with its locks, or stays and keeps them; a checkpoint has them. The kernel knows of
-// none of them.
+// TestCFSMovedLocks: a process migrates with its locks, or stays and keeps them. A checkpoint includes them. The local
+// kernel knows none of these locks.
 func TestCFSMovedLocks(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	const script = evaluator + `head -c 128K /dev/zero >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
@@ -26,7 +26,7 @@ locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 `
 	const ofd = `fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_WRLCK, 5, 3, 0))`
 	const mapped = `; c.mmap(0, 4096, 3, mmap.MAP_SHARED, f, 0)`
-	// Who waits for the lock would get it in any moment in which it is free.
+	// The waiter would acquire the lock if it were free for even a moment.
 	for takes, waits := range map[string]string{
 		`os.lockf(f, os.F_LOCK, 0)`:                                     "lockf",
 		`os.lockf(f, os.F_LOCK, 9)` + mapped:                            "lockf",
@@ -45,7 +45,7 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 		`fcntl.flock(f, fcntl.LOCK_EX); parent = os.getpid()
 os.fork() or (c.prctl(1, 9), os.getppid() == parent and c.pause(), os._exit(0))`,
 	} {
-		// A small file: the mapping of a large one is of the second mount, and does not keep the lock.
+		// Use a small file: a large one is mapped through the second mount, where the mapping does not keep the lock.
 		c.ExpectStatus(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
 			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: cannot migrate .*: .*a lock.*\n$")
 	}
@@ -58,10 +58,10 @@ db.executescript("pragma journal_mode=wal; create table t(n); begin immediate")'
 for n in 2 3 1; do migrate $n $P >/dev/null; ask 'db.execute("insert into t values(?)", [c.syscall(0x5501)]).rowcount'
 onnode $((n % 3 + 1)) sqlite3 /srv/db 'insert into t values(0)' 2>&1 | grep -o 'is locked'; done
 ask 'db.commit()'; end; sqlite3 /srv/db 'pragma integrity_check; select * from t'`, "^1\n(1\nis locked\n){3}None\nstatus 0\nok\n2\n3\n1\n$")
-	// Neither the locks of others nor those that it had hold it back.
+	// Locks of other processes, and locks already released, do not prevent migration.
 	c.Expect(nil, script+`exec 5</srv/f; flock 5; evaluate "os.close(5); $open"'os.lockf(f, os.F_LOCK, 0); os.lockf(f, os.F_ULOCK, 0)'
 ask 1; migrate 2 $P >/dev/null; ask 'c.syscall(0x5501)'; end`, "^1\n2\nstatus 0\n$")
-	// Closing another descriptor of the file ends only that of POSIX.
+	// Closing another descriptor of the file releases only the POSIX lock.
 	c.Expect(nil, script+`evaluate "$open"'os.lockf(f, os.F_LOCK, 2); fcntl.flock(f, fcntl.LOCK_SH); `+ofd+`'
 ask 1; locks >before; wc -l <before; ssi checkpoint -k $P img; wait 2>/dev/null; until [ -z "$(locks)" ]; do sleep 0.01; done
 run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()'; locks | wc -l; end`,
@@ -69,7 +69,7 @@ run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()';
 
 	c.StartJob(1, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
 	c.WaitOutput(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
-	c.KillDaemon(1, "cfs") // the next one knows the lock, too
+	c.KillDaemon(1, "cfs") // the restarted daemon still knows the lock
 	c.Script(1, "migrate 2 $(cat /run/pid)")
 	c.KillDaemon(1, "cfs")
 	c.KillDaemon(2, "cfs")
@@ -82,7 +82,8 @@ func waiter(call string) string {
 W=$!; until grep -qs request_wait /proc/$W/wchan && ls -l /proc/$W/fd 2>&1 | grep -q /srv/f; do sleep 0.01; done`
 }
 
-// TestCFSMovedLockLoad: two processes count under a lock, and one goes round the nodes, at whatever moment.
+// TestCFSMovedLockLoad: two processes count under a lock while one of them migrates from node to node at arbitrary
+// moments.
 func TestCFSMovedLockLoad(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.Expect(nil, evaluator+`: >/srv/f; count='import threading, time
@@ -104,7 +105,8 @@ sum=$(($(ask 'stop()' 3>&5 4<&6) + $(ask 'stop()'))); end; exec 5>&-; wait; echo
 		"^(1\nstatus 0\n0\n){2}$")
 }
 
-// TestCFSMovedLockFaults: when a move fails while both nodes have the lock, it stays with the process, and ends with it.
+// TestCFSMovedLockFaults: if a migration fails while both nodes hold the lock, the process keeps the lock until it
+// exits.
 func TestCFSMovedLockFaults(t *testing.T) {
 	c := harness.StartCFS(t, 4)
 	c.Script(1, ": >/srv/f")
@@ -143,7 +145,7 @@ exec /usr/bin/python3 -Sc 'import signal; memory = b"x" * (32 << 20); print("hol
 	c.WaitJob(1, "waiter")
 }
 
-// TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.
+// TestCFSMovedFiles: open files in the root keep their identity on each node, and after a restart.
 func TestCFSMovedFiles(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	const script = evaluator + `rm -rf /srv/d; mkdir -p /srv/d/watched; cd /srv/d; seq 9 >in
@@ -166,14 +168,14 @@ pid=$P; step() { printf - >>log; ask "step(b'$1')"; }; over() { end; cat out log
 over`, want)
 	c.Expect(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
 ask a; migrate 3 $P >/dev/null; ask b; end; cat far`, "^(/srv/far\n){2}status 0\na\nb\n$")
-	// Another node has given its file another name.
+	// Another node has renamed the open file.
 	c.Expect(nil, evaluator+`cd /srv; evaluate 'f = os.open("old", os.O_WRONLY | os.O_CREAT)'; ask 'os.write(f, b"a")'
 onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write(f, b"b")'; end; cat old new`, "^1\n1\nstatus 0\nx\nab$")
 	c.Install("nouns.c")
 	c.Expect(nil, harness.DialogPrelude+"run /srv/nouns /srv; ask; for n in 2 3 2; do migrate $n $P >/dev/null; ask; done; end", "^(ok\n){4}status 42\n$")
 }
 
-// TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
+// TestCFSMovedMapping: two processes count in one page of a file while one of them migrates from node to node.
 func TestCFSMovedMapping(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
@@ -199,21 +201,21 @@ has=$(echo $(onnode 3 od -An -td8 -N16 /srv/page)); [ "$has" = "$counts" ] || ec
 	for _, size := range []string{"4K", "128K"} { // the larger one is mapped in the second mount
 		c.Expect(nil, evaluator+"head -c "+size+" /dev/zero >/srv/page"+counting, "^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
 	}
-	// One that node 2 has straight from its disk.
+	// A file that node 2 maps directly from its disk.
 	c.AttachDisk(device, 2)
 	c.MountShared("noatime")
 	c.Expect(nil, evaluator+`yes | head -c 2M >/srv/d/f; chmod a-w /srv/d/f; sync /srv/d/f
 evaluate 'm = mmap.mmap(os.open("/srv/d/f", 0), 0, prot=mmap.PROT_READ)'; ask 'm[0]'
 for n in 2 3; do migrate $n $P >/dev/null; ask 'm[-2], "/srv/d/f" in open("/proc/self/maps").read()'
 [ $n = 3 ] || ! true 2>/dev/null >>/srv/d/f || echo written; done; end`, `^121\n\(121, True\)\n\(121, True\)\nstatus 0\n$`)
-	// Who only reads finds the file changed when it arrives.
+	// A process with a read-only mapping sees the changed file after it migrates.
 	c.Expect(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
 ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart img; ask 'm[:1]'; end`, "^b'a'\nb'b'\nstatus 0\n$")
 	c.ExpectStatus(nil, evaluator+`stat -fc %T /run; echo a >/run/own; evaluate 'm = mmap.mmap(os.open("/run/own", os.O_RDWR), 0)'; ask 1; migrate 2 $P; end`,
 		0, "^tmpfs\n1\nstatus 0\n$", "writable mapping of /run/own")
 }
 
-// TestCFSExecLevelling: a registered program of the root begins on another node, also one that appends to a file.
+// TestCFSExecLevelling: a registered program in the root starts on another node, even if it appends to a file.
 func TestCFSExecLevelling(t *testing.T) {
 	testkit.Long(t, "it waits for load levelling")
 	c := harness.StartCFS(t, 2)

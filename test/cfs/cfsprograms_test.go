@@ -14,7 +14,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestCFSServices: systemd lives in CFS on every node, and both kinds of nodes reboot. Then the first changes its mind.
+// TestCFSServices: systemd runs in CFS on every node, and both server and client reboot. Then the first node changes
+// its root setting.
 func TestCFSServices(t *testing.T) {
 	testkit.Long(t, "it reboots nodes that run systemd")
 	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
@@ -63,7 +64,7 @@ echo 'main: $(patsubst %.c,%.o,$(wildcard *.c))' >Makefile
 cp -r /usr/include/linux headers
 git add .; git -c user.name=Ann -c user.email=ann@example.org commit -qm sources`
 
-// TestCFSBuild: two nodes clone and build at once, and each goes on with the work of the other.
+// TestCFSBuild: two nodes clone and build concurrently, and each continues the other's work.
 func TestCFSBuild(t *testing.T) {
 	testkit.Long(t, "it clones and compiles a program")
 	c := harness.StartCFS(t, 3)
@@ -111,7 +112,7 @@ func TestCFSDatabases(t *testing.T) {
 	c.Must(2, "touch", "/run/enough")
 	last := c.WaitJob(2, "clients")
 
-	// What they have confirmed outlives their node.
+	// Acknowledged data survives a crash of the databases' node.
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.WaitState(1, 2, api.Down)
 	c.Script(3, redis+"; rm /srv/pg/postmaster.pid; "+startPG)
@@ -147,7 +148,7 @@ func TestCFSFaults(t *testing.T) {
 	goesOn(c, 3)
 	counted(c, 2, 3)
 
-	// What a node has written when it ends in order is there.
+	// A clean shutdown saves the node's pending writes.
 	c.Script(3, "head -c 20M /dev/zero >/srv/large")
 	c.Reboot(3)
 	if got := c.Script(2, "wc -c </srv/large"); got != "20971520" {
@@ -178,13 +179,14 @@ func TestCFSCutOff(t *testing.T) {
 	c.WaitMatch(2, "ssi cfs status", "evictions: 1")
 }
 
-// TestCFSDisks: a disk of any node is seen by all, also one in another, until its node unmounts it.
+// TestCFSDisks: a disk of any node, even one mounted inside another, is visible on all nodes until its node unmounts
+// it.
 func TestCFSDisks(t *testing.T) {
 	c := harness.StartCFS(t, 2)
 	for _, name := range []string{"a", "b"} {
 		c.Script(2, "mknod /dev/"+name+" b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
 	}
-	// A guest has copies of the mounts of node 2.
+	// A process that migrates to node 2 gets copies of that node's mounts.
 	guest := c.Script(1, "sleep 600 >/dev/null 2>&1 & until ssi migrate 2 $! >/dev/null; do :; done; echo $!")
 	c.Script(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
 	c.WaitOutput(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)
@@ -192,7 +194,7 @@ func TestCFSDisks(t *testing.T) {
 		"^one\n.*nosuid.*\nfuse.cfs\n$")
 	c.Expect(nil, "cat /proc/"+guest+"/context; awk '$2 ~ \"^/srv/a\" { print $3 }' /proc/"+guest+"/mounts", "^1\n(fuse.cfs\n){2}$")
 	c.KillDaemon(2, "cfs")
-	c.Script(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // it is not this node's to end
+	c.Script(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // only the server can unmount it permanently
 	c.WaitOutput(1, "cat /srv/a/b/file", "one\ntwo")
 
 	c.Script(1, "echo three >>/srv/a/b/file")
