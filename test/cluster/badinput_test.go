@@ -10,7 +10,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestNoSuchNode: commands for a node that never was, and one that is off.
+// TestNoSuchNode checks commands for a node that never existed and for a node that is off.
 func TestNoSuchNode(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -39,14 +39,14 @@ func TestNoSuchNode(t *testing.T) {
 	harness.ExpectOneLine(t, "onnode of a dead node", out)
 }
 
-// TestFullDisk fills the disk of a voter: it says so and takes no part, the others
-// go on, and when there is room again it comes back with everything.
+// TestFullDisk fills a voter's disk. The voter reports it and stops participating while the others continue. Once
+// there is space, it rejoins with all data.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, func(o *lab.Options) { o.Disk = 64 << 20 })
 	c.Must(3, "sh", "-c", "dd if=/dev/zero of=/var/filler bs=64k 2>/dev/null; dd if=/dev/zero of=/var/filler2 bs=1 2>/dev/null; sync; true")
 	value := strings.Repeat("x", 4096)
-	for i := range 600 { // more than what a segment has in store
+	for i := range 600 { // more than a log segment has preallocated
 		if i%100 == 0 {
 			s, err := harness.Call[api.ClusterStatus](c.Context(), c, 1, api.MethodClusterStatus, api.StatusParams{})
 			testkit.Must(c.T, err)
@@ -67,8 +67,8 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// TestDamagedLog flips bytes in the log of a voter: it refuses to start, says
-// why and what to do, never starts empty, and `cluster rejoin` mends it.
+// TestDamagedLog flips bytes in the log of a voter: it refuses to start, says why and what to do, never starts empty,
+// and `cluster rejoin` repairs it.
 func TestDamagedLog(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -88,8 +88,8 @@ func TestDamagedLog(t *testing.T) {
 	}
 }
 
-// TestGarbage throws what comes by on a network at the port: scans, nonsense,
-// half a handshake. The cluster does not care, and its log does not fill.
+// TestGarbage sends scans, random bytes and partial handshakes to the cluster's port. They neither disturb the cluster
+// nor flood its log.
 func TestGarbage(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("lan"))

@@ -23,7 +23,7 @@ type typed struct {
 	stderr string
 }
 
-// check types a line, as root or with user before it.
+// check runs a command line, as root or after the command prefix user, and checks the result.
 func check(c *harness.Cluster, user []string, want typed) {
 	c.T.Helper()
 	got := c.RunConsole(1, "", slices.Concat(user, []string{"sh", "-c", want.line})...)
@@ -154,7 +154,7 @@ func TestCommands(t *testing.T) {
 		check(c, nil, w)
 	}
 
-	// A user reads the same.
+	// An unprivileged user gets the same output.
 	for _, w := range reading {
 		if !strings.Contains(w.line, "doctor") { // it warns of what it may not examine
 			check(c, harness.Nobody(), w)
@@ -218,7 +218,7 @@ func TestHelp(t *testing.T) {
 	}
 }
 
-// TestWatches: what follows the cluster tells what happens, line by line.
+// TestWatches: commands that follow the cluster print each event as a line.
 func TestWatches(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("lan"))
@@ -246,7 +246,7 @@ cluster events --after $0 >/run/events & cluster events --after $0 --json >/run/
 	})
 }
 
-// TestUserRunsElsewhere: a command on another node has what its user has here.
+// TestUserRunsElsewhere: a remote command has its caller's credentials and settings.
 func TestUserRunsElsewhere(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("lan"))
@@ -259,7 +259,7 @@ and a line'; `
 	if here != there || here.Status != 0 || !strings.HasPrefix(here.Stdout, "1234\n2345\n2345 7 4000000\n0027\n77\n0\n7\n/usr/share\ntwo words\n") {
 		t.Errorf("here:\n%+v\nthere:\n%+v", here, there)
 	}
-	// What a user must not be able to do here, it cannot do there.
+	// An operation that is denied locally is also denied remotely.
 	got := c.RunConsole(1, "", slices.Concat(harness.Nobody(), []string{"onnode", "2", "sh", "-c", "cat /var/lib/ssi/node.key /etc/shadow; kill -0 1; ssi kill -0 1; echo x >/etc/x; id -u"})...)
 	if got.Stdout != "65534\n" || strings.Count(got.Stderr, "denied")+strings.Count(got.Stderr, "not permitted") != 5 {
 		t.Errorf("as nobody on node 2: %+v", got)

@@ -7,9 +7,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestOrderlyEnd: whoever ends a node asks its processes to end first, and serves them
-// until they have: one that was started from another node sees and signals processes of
-// the cluster at its end, and its own status is that of the command there.
+// TestOrderlyEnd: a shutdown sends SIGTERM first, and the node serves its processes until they exit. A remote command
+// can still see and signal processes on other nodes, and its caller gets its exit status.
 func TestOrderlyEnd(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("lan"))
@@ -17,7 +16,7 @@ func TestOrderlyEnd(t *testing.T) {
 	echo >/var/lib/ssi/ready; while :; do sleep 0.05; done' & it=$!
 until onnode 2 test -e /var/lib/ssi/ready; do :; done
 onnode 2 ssi poweroff >/dev/null 2>&1
-wait $it; echo $?`, 0, "^(sh|bash)\nsignalled\n7\n$", "^(Terminated\n)*$") // the shell says what became of its sleep
+wait $it; echo $?`, 0, "^(sh|bash)\nsignalled\n7\n$", "^(Terminated\n)*$") // the shell may report the killed sleep
 	c.WaitStatus(1, "node 2 left in order", func(s *api.ClusterStatus) bool {
 		for _, n := range s.Nodes {
 			if n.Node == 2 && n.State == api.Down {

@@ -11,9 +11,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestCrashEach cuts the power of each node in turn, several times: the others
-// go on, one of them is init, nothing that was written is lost, and the node
-// comes back under its number.
+// TestCrashEach repeatedly cuts the power of each node in turn. The others continue with a leader, no write is lost,
+// and the node rejoins under its number.
 func TestCrashEach(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -43,8 +42,8 @@ func TestCrashEach(t *testing.T) {
 	harness.CheckHistories(c, 1, 2, 3)
 }
 
-// TestPartitions cuts each node off from the others, both ways and each way
-// alone, and heals: the majority goes on, nobody else does.
+// TestPartitions isolates each node, in both directions and in each direction alone, and heals the network. Only the
+// majority keeps serving.
 func TestPartitions(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -84,7 +83,7 @@ func TestFencedFirst(t *testing.T) {
 	testkit.Must(c.T, c.Cut(c.Context(), 3, 2, false))
 	c.WaitState(1, 3, api.Down)
 	fenced := next(t, events, func(e api.ClusterEvent) bool { return e.Serving != nil && !e.Serving.Serving })
-	for _, tr := range slices.Backward(c.History(1)) { // a computer without time for it may have lost it before
+	for _, tr := range slices.Backward(c.History(1)) { // an overloaded host may have caused earlier failures
 		if tr.Node == 3 && tr.To == api.KCleanup {
 			lead := tr.Time.Sub(fenced.Serving.Time)
 			t.Logf("node 3 fenced itself at %s, was declared dead at %s, %v later", fenced.Serving.Time.Format("15:04:05.000000"), tr.Time.Format("15:04:05.000000"), lead)
@@ -97,8 +96,7 @@ func TestFencedFirst(t *testing.T) {
 	t.Error("node 3 was not declared dead")
 }
 
-// TestPausedNodeIsFenced freezes a node until it is declared dead: when it goes on
-// it must not serve on as if nothing had happened.
+// TestPausedNodeIsFenced freezes a node until it is declared dead. When resumed, it must fence itself.
 func TestPausedNodeIsFenced(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -119,9 +117,8 @@ func TestPausedNodeIsFenced(t *testing.T) {
 	}
 }
 
-// TestOwnProgramsSurvive: a node that loses contact ends what runs there for others, before
-// these declare it dead, and keeps what its own users started; the first command after it is
-// back runs.
+// TestOwnProgramsSurvive: a node that loses contact kills the commands of other nodes before it is declared dead, and
+// keeps those of its local users. The first command after it rejoins succeeds.
 func TestOwnProgramsSurvive(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)

@@ -34,7 +34,7 @@ func TestTokens(t *testing.T) {
 	testkit.Must(c.T, err)
 	timer := time.NewTimer(time.Until(short.Expires.Add(time.Second)))
 	defer timer.Stop()
-	<-timer.C // the time is the matter of this test
+	<-timer.C // the token must expire in real time
 	if out, status := c.TryJoin(2, short.Token); status != 1 {
 		t.Errorf("an expired token: status %d, %q", status, out)
 	}

@@ -34,7 +34,7 @@ func ssiLab(t *testing.T, stdin string, args ...string) harness.Result {
 	return harness.Result{Stdout: out.String(), Stderr: errs.String(), Status: status}
 }
 
-// leftovers is what of labs with this prefix is left on the machine.
+// leftovers lists what labs with this name prefix have left on the host.
 func leftovers(t *testing.T, prefix string) (left []string) {
 	t.Helper()
 	for _, dir := range []string{"/run/ssi-lab", "/sys/fs/cgroup"} {
@@ -58,8 +58,7 @@ func leftovers(t *testing.T, prefix string) (left []string) {
 	return left
 }
 
-// TestLabRun: `ssi lab run` is a command whose streams and status are those of
-// what it runs, and it leaves nothing.
+// TestLabRun: `ssi lab run` passes on its command's streams and exit status, and leaves nothing behind.
 func TestLabRun(t *testing.T) {
 	t.Parallel()
 	name := "TestLabRun" + harness.UniqueSuffix()

@@ -106,11 +106,9 @@ func client(ctx context.Context, c *harness.Cluster, rec *lincheck.Recorder, i i
 	}
 }
 
-// operate does one operation and notes what came of it; false means that the
-// connection is of no more use.
+// operate performs one operation and records the result. It returns false if the connection is no longer usable.
 func operate(ctx context.Context, conn *api.Client, rec *lincheck.Recorder, i, what int, key, value string, known map[string]uint64) bool {
-	// The call ends by itself before this; a client that was cut short must not
-	// take the late answer for that of its next call.
+	// The call's own timeout is shorter. A cancelled client could mistake a late reply for that of its next call.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), testkit.Patience)
 	defer cancel()
 	var err error
@@ -152,8 +150,8 @@ func operate(ctx context.Context, conn *api.Client, rec *lincheck.Recorder, i, w
 	}
 	var e *errno.Error
 	if errors.As(err, &e) && e.Kind == errno.NoQuorum {
-		call.Failed() // said to be certain
-		// Else six clients keep the processors from the nodes that are to make a quorum again.
+		call.Failed() // this error guarantees that the call had no effect
+		// Without a pause, six clients starve the nodes that must restore the quorum.
 		_ = retry.Pause(ctx, 20*time.Millisecond)
 		return true
 	}

@@ -7,9 +7,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestNamesAndDrain: a machine that joins by the host name of another gets a name of
-// its own, one that is named by `cluster join --name` has that and comes back to its
-// cluster with it; a node in SHUTDOWN takes no work of others.
+// TestNamesAndDrain: a machine that joins with a duplicate host name gets a unique name. A name set by `cluster join
+// --name` is kept when the node rejoins. A node in SHUTDOWN accepts no work from other nodes.
 func TestNamesAndDrain(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -34,7 +33,7 @@ func TestNamesAndDrain(t *testing.T) {
 	c.Must(1, "clusternode_setstate", "db9", "SHUTDOWN")
 	c.WaitState(3, 3, api.Shutdown)
 	c.MustFail(1, 255, []string{"node 3: it is SHUTDOWN and takes no new work"}, "onnode", "db9", "true")
-	c.Must(3, "onnode", "3", "true") // its own users go on, also to others
+	c.Must(3, "onnode", "3", "true") // local users can still run local and remote commands
 	c.Must(3, "onnode", "1", "true")
 	c.Must(1, "clusternode_setstate", "3", "UP")
 	c.WaitState(3, 3, api.Up)

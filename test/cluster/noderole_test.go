@@ -14,8 +14,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestAskedTooEarly: a node that was asked for a command before it had joined is not taken for one of the first
-// version, whose commands end with their connections.
+// TestAskedTooEarly: a node that was sent a command before it joined is not mistaken for a node of the first release,
+// whose commands end with their connections.
 func TestAskedTooEarly(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 1, harness.WithProfile("wan"))
@@ -26,7 +26,7 @@ func TestAskedTooEarly(t *testing.T) {
 	c.Expect(nil, harness.DialogPrelude+"run onnode 2 cat; ask a; pkill -9 -P 1 -xf 'ssi node'; ask b; end", "^a\nb\nstatus 0\n$")
 }
 
-// TestExitOfDyingDaemon: the end of a command is not lost with a daemon that was told of it and never read that.
+// TestExitOfDyingDaemon: a command's exit status is not lost if the daemon dies before reading the notification.
 func TestExitOfDyingDaemon(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("wan"))
@@ -43,9 +43,8 @@ while [ -e /proc/$pid ]; do sleep 0.05; done; pkill -KILL -xf 'ssi node'`)
 	}
 }
 
-// TestKillNodeRole kills the daemon of each node while commands run there and
-// writes come in, and that of the node from where they were started: no node leaves the
-// cluster, no acknowledged write is lost, and every command goes on.
+// TestKillNodeRole kills each node daemon, including the callers', during remote commands and writes. No node leaves
+// the cluster, no acknowledged write is lost, and every command continues.
 func TestKillNodeRole(t *testing.T) {
 	t.Parallel()
 	// The lease of the wan profile leaves time to start a daemon on a busy machine.
@@ -95,8 +94,7 @@ func TestKillNodeRole(t *testing.T) {
 	}
 }
 
-// TestKillSpawnRole kills the helper that creates processes: commands that run
-// go on, since they are children of PID 1.
+// TestKillSpawnRole kills the spawn daemon. Running commands continue, because they are children of PID 1.
 func TestKillSpawnRole(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("lan"))

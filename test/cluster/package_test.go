@@ -42,8 +42,8 @@ exec chroot . sh -euc '
 	say "purged: $(ls -d /etc/ssi /var/lib/ssi 2>/dev/null)"
 '`
 
-// The package brings all that a user types, a cluster runs from it without the
-// sources, an upgrade keeps the configuration, and a purge leaves nothing.
+// The package installs all commands, a cluster runs from it without the sources, an upgrade keeps the configuration,
+// and a purge leaves nothing.
 func TestPackage(t *testing.T) {
 	t.Parallel()
 	testkit.NeedRoot(t, "it installs a package")

@@ -10,10 +10,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestSecondCluster founds a second cluster on the same wire, on a machine whose
-// daemon runs as a node of the first: the daemon takes it up by itself, the two
-// clusters do not disturb each other, and a line in the log says why they do not
-// talk.
+// TestSecondCluster creates a second cluster on the same network, on a running node of the first. The daemon switches
+// to it automatically, the clusters do not disturb each other, and the log explains why they do not connect.
 func TestSecondCluster(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)

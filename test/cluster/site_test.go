@@ -62,9 +62,8 @@ func TestSitePowerCut(t *testing.T) {
 	harness.CheckHistories(c, nodes...)
 }
 
-// TestKillAllNodeRoles kills the daemons of all nodes at once, as a bug would
-// that all of them meet: they come back, nothing is lost, and nobody was declared
-// dead who did not miss a lease.
+// TestKillAllNodeRoles kills all node daemons at once, as a common bug would. They restart, nothing is lost, and no
+// node is declared dead unless its lease expired.
 func TestKillAllNodeRoles(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
@@ -83,8 +82,7 @@ func TestKillAllNodeRoles(t *testing.T) {
 	harness.CheckHistories(c, nodes...)
 }
 
-// TestVoterReplaced: of six nodes five vote; one of the five that stays away
-// is replaced, and is no voter when it comes back.
+// TestVoterReplaced: five of six nodes vote. A voter that stays down is replaced, and returns as a non-voter.
 func TestVoterReplaced(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 6)
@@ -107,7 +105,7 @@ func TestVoterReplaced(t *testing.T) {
 	s = c.WaitStatus(watcher, "another voter in its place", func(s *api.ClusterStatus) bool { return harness.CountVoters(s) == 5 && !votes(s, away) })
 	testkit.Must(c.T, c.StartNode(c.Context(), away))
 	c.WaitServing(harness.FirstNodes(6))
-	// The new five are enough without it, and without the first init too.
+	// The new voters keep the quorum without the replaced node, even if the first leader also fails.
 	for _, n := range s.Nodes {
 		if votes(s, n.Node) && n.Node != watcher {
 			testkit.Must(c.T, c.Crash(c.Context(), watcher))
@@ -122,16 +120,15 @@ func TestVoterReplaced(t *testing.T) {
 	t.Error("no other voter")
 }
 
-// TestEmptyDisk: a voter loses its disk and starts again under its number, once
-// the init node and once another; the others give it back what they have.
+// TestEmptyDisk: a voter, once the leader and once a follower, loses its disk and restarts under its number. The
+// others restore its state.
 func TestEmptyDisk(t *testing.T) {
 	t.Parallel()
 	for _, n := range []id.Node{1, 3} {
 		t.Run(n.String(), func(t *testing.T) {
 			c := harness.Start(t, 3)
 			c.Must(2, "clreg", "put", "/disk", "before")
-			// PID 1 would start the daemon again: the log goes while the daemon is
-			// frozen, and the power before it can notice.
+			// PID 1 would restart a killed daemon. So stop it, remove the log, and cut the power before it notices.
 			c.Must(n, "sh", "-c", "pkill -STOP -xf 'ssi node'; rm -rf /var/lib/ssi/raft")
 			testkit.Must(c.T, c.Crash(c.Context(), n))
 			c.WaitState(2, n, api.Down)

@@ -27,8 +27,8 @@ func TestOneNode(t *testing.T) {
 	}
 }
 
-// TestTwoNodesCannotDecide: of two nodes one dies; the other says what to do, and
-// never becomes init by itself. When the first comes back all is well.
+// TestTwoNodesCannotDecide: when one of two nodes dies, the other advises the operator and never becomes leader by
+// itself. The cluster recovers when the dead node returns.
 func TestTwoNodesCannotDecide(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
@@ -50,8 +50,8 @@ func TestTwoNodesCannotDecide(t *testing.T) {
 	c.Must(2, "clreg", "put", "/x", "y")
 }
 
-// TestForce: the operator says that the other node is off; the survivor goes on
-// alone, and the other one, when it comes back, joins again empty.
+// TestForce: the operator declares the other node off, and the survivor continues alone. The other node later rejoins
+// with empty state.
 func TestForce(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
@@ -74,8 +74,8 @@ func TestForce(t *testing.T) {
 	harness.CheckHistories(c, 1, 2)
 }
 
-// TestMovedNode: of two nodes one crashes and is given another address: they find each other
-// again, also when the operator had the other one go on alone.
+// TestMovedNode: one of two nodes crashes and gets a new address. The nodes reconnect, even if the survivor was forced
+// to continue alone.
 func TestMovedNode(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)

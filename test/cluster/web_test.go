@@ -17,7 +17,7 @@ import (
 	"ssi/test/harness"
 )
 
-// startWeb makes a lab with something of all that the web view shows, and turns that on.
+// startWeb starts a lab with sample data for the web view, and enables the view.
 func startWeb(t *testing.T) *harness.Cluster {
 	t.Helper()
 	c := harness.StartCFS(t, 3, harness.WithProfile("wan"))
@@ -84,7 +84,7 @@ func TestMonitoring(t *testing.T) {
 
 const scrape = `curl -sf --noproxy '*' --compressed --cacert /run/ca.pem --oauth2-bearer "$(cat /run/token)" `
 
-// metrics has a real Prometheus scrape two nodes, and answer the questions of the dashboard.
+// metrics has a real Prometheus scrape two nodes and evaluate the dashboard's queries.
 func metrics(c *harness.Cluster) {
 	c.NeedProgram("prometheus")
 	c.WaitOutput(1, scrape+"https://10.85.0.3:1986/metrics", `ssi_cfs_server_locks{cluster="`+c.Name+`",node="1",dir="/srv/<img`)
@@ -114,7 +114,8 @@ prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-ad
 	for _, p := range dashboard.Panels {
 		for _, target := range p.Targets {
 			want := `"value":`
-			if regexp.MustCompile("service|mirror").MatchString(p.Title) { // it has none: see TestMetrics of package monitor
+			// none in this lab: see monitor's TestMetrics
+			if regexp.MustCompile("service|mirror").MatchString(p.Title) {
 				want = `"success"`
 			}
 			c.WaitMatch(1, query(target.Expr), want)
@@ -123,7 +124,7 @@ prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-ad
 	c.ExpectStatus(nil, "ssi web token --new >/dev/null; "+scrape+"https://10.85.0.1:1986/metrics", 22, "^$", "^$")
 }
 
-// configure puts lines before and behind the ssi.toml of a node, and starts its daemon anew.
+// configure prepends and appends lines to a node's ssi.toml, and restarts its daemon.
 func configure(c *harness.Cluster, n id.Node, before, behind string) {
 	c.T.Helper()
 	c.Must(n, "sh", "-ec", `cd /etc/ssi; { echo "$0"; cat ssi.toml; echo "$1"; } >new; mv new ssi.toml`, before, behind)

@@ -10,8 +10,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestWitness: two nodes and a machine that only votes survive the death of
-// either node, with one init at any time.
+// TestWitness: two nodes and a witness survive the death of either node, and never have two leaders.
 func TestWitness(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
