@@ -1,12 +1,13 @@
 package ipc_test
 
-// withGuest starts a shell as $P on node 2, which has the disk. `run` has it run a command, and prints what that says.
+// withGuest starts a shell as $P on node 2, which has the disk. `run` executes a command in that shell and prints its
+// output.
 const withGuest = `to() { ssi migrate $1 $P >/dev/null; }; run() { echo "$1" >&3; line; }
 guest() { hold "$@" bash -c 'echo held; while read -r l; do echo $(eval "$l" 2>&1 </dev/null); done' >/dev/null; }
 there sh -c 'echo abcdefgh >/dev/vdb'; guest ssi onnode 2
 `
 
-// contextScripts are about whose /dev a process has.
+// contextScripts check which node's /dev a process sees.
 var contextScripts = []deviceScript{
 	{"context", withGuest + `cat /proc/$P/context; to 1; run 'cat /proc/self/where'
 run 'head -c 3 /dev/vdb; echo; ls /dev | grep -x "vdb\|null"; cat /proc/self/context; ssi onnode 2 cat /proc/$$/context'

@@ -19,7 +19,7 @@ import (
 	"ssi/test/harness"
 )
 
-// withDevices is what the scripts about devices begin with. They run on node 1; node 2 has the disk vdb of 64 MiB.
+// withDevices is the prelude of the device scripts. They run on node 1; node 2 has the 64 MiB disk vdb.
 const withDevices = `PATH=$PATH:/srv:/sbin:/usr/sbin; R=/cluster/node2/dev; W=$(mktemp -d); cd /
 there() { ssi onnode 2 "$@" </dev/null; }
 soon() { until "$@" >/dev/null 2>&1; do sleep 0.05; done; }
@@ -40,10 +40,10 @@ slay() { local old; until old=$(role $1 $2); [ "$old" ]; do :; done
 unused() { ! ssi dev --json --all 2 | grep -q used_by; }
 `
 
-// deviceScript is one, and a pattern of all that it prints, in one line.
+// deviceScript is a script and a pattern for its whole output, joined into one line.
 type deviceScript struct{ name, script, want string }
 
-// deviceScripts hold for devices that are regular files, as in a lab, and for those of CUSE and nbd.
+// deviceScripts apply both to devices presented as regular files, as in a lab, and to CUSE and nbd devices.
 var deviceScripts = []deviceScript{
 	{"tree", `realpath /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
 there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
@@ -115,7 +115,7 @@ there rm /dev/log2; soon unused`,
 ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown command "rm".*`},
 }
 
-// deviceFiles is what is to be in /srv for some scripts.
+// deviceFiles returns the files that the scripts need in /srv.
 func deviceFiles(t *testing.T, scripts ...deviceScript) map[string]string {
 	path := filepath.Join(t.TempDir(), "devices")
 	harness.Compile(t, path, "testdata/devices.c", "-w")
@@ -140,7 +140,8 @@ func (s deviceScript) check(t *testing.T, run func(command string) string) {
 	}
 }
 
-// deviceLab is two nodes that outlive the second, with some scripts. plug gives that its disk, which is returned, too.
+// deviceLab starts a two-node lab that survives the loss of node 2, and installs the scripts. plug attaches the
+// returned disk to node 2.
 func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options)) (c *harness.Cluster, plug func(), disk string) {
 	dir, err := os.MkdirTemp("/var/tmp", "ssi-devices")
 	testkit.Must(t, err)
@@ -170,7 +171,7 @@ func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options
 	return c, plug, disk
 }
 
-// TestDevices: those of another node, where they are regular files.
+// TestDevices checks remote devices that are presented as regular files.
 func TestDevices(t *testing.T) {
 	t.Parallel()
 	scripts := slices.Concat(deviceScripts, contextScripts, []deviceScript{contextsOnward})
@@ -181,7 +182,8 @@ func TestDevices(t *testing.T) {
 		})
 	}
 	t.Run("death", func(t *testing.T) {
-		// Each reads two bytes before node 2 dies and two after; the second was told to wait, and the third is killed.
+		// Each reader reads two bytes before node 2 dies and two after. The second is configured to wait, and the
+		// third is killed.
 		c.Must(2, "sh", "-c", "echo abcdef >/dev/vdb")
 		for _, name := range []string{"fails", "waits", "killed"} {
 			c.Script(1, `cd /tmp; n=`+name+`; mkfifo $n.in; setsid -f sh -c 'echo $$ >$0.pid
@@ -189,7 +191,7 @@ exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $n >/dev/null 2
 			hasSaid(c, name, "held ab")
 			c.Must(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
 		}
-		// This one has come from there, and node 1 has a device of the same name.
+		// This process has migrated from node 2, and node 1 has a device of the same name.
 		c.Script(1, `cd /tmp; mknod /dev/vdb c 1 5; mkfifo guest.in; echo 'echo 1 >/proc/$$/goto
 until read n </proc/$$/where; [ $n = 1 ]; do :; done; echo here; read n </tmp/guest.in
 test -e /dev/vdb; echo $?; ls /dev | grep -x "vdb\|null"' >guest.sh
@@ -210,7 +212,7 @@ setsid -f ssi onnode 2 bash -c "$(cat guest.sh)" </dev/null >guest.out 2>&1`)
 	})
 }
 
-// hasSaid waits until a file of node 1 has some lines.
+// hasSaid waits until the named output file on node 1 has the given words as its lines.
 func hasSaid(c *harness.Cluster, name, words string) {
 	c.T.Helper()
 	testkit.Eventually(c.T, name+" says "+words, func() bool {

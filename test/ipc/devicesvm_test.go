@@ -45,7 +45,7 @@ there sh -c 'mount /dev/vdb /tmp/m; cat /tmp/m/[123]; umount /tmp/m' | cmp - <(c
 swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
 }
 
-// deviceMachines is node 1, and node 2, which has been booted by it and has the devices; disk is its vdb.
+// deviceMachines starts node 1 and boots node 2 from it. Node 2 has the devices; disk is its vdb.
 func deviceMachines(t *testing.T, scripts []deviceScript) (m *harness.Machines, second *vmtest.Machine, disk string) {
 	files := deviceFiles(t, scripts...)
 	files["srv/patiently"] = strings.Replace(harness.WatchdogScript, "KILL 100", "KILL 320", 1) // within vmtest.Patience
@@ -75,7 +75,8 @@ func sparse(t *testing.T, size int64) string {
 	return path
 }
 
-// eventScripts have something happen to a machine between each and the next. What they leave running writes to a file.
+// eventScripts run in order, with a machine event such as hotplug between them. Their background processes write to a
+// file.
 var eventScripts = []deviceScript{
 	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon test -b $R/disk/by-id/wwn-0x5000c50015ea71ac
 there mkfs.ext2 -qF -L near /dev/sda; soon test -b $R/disk/by-label/near
@@ -94,7 +95,7 @@ dd if=/dev/zero of=/tmp/e/file count=1 conv=notrunc,fsync 2>&1 | grep -c 'Input/
 mount $R/vdb /tmp/m; cat /tmp/m/[ab]; echo at the end >/tmp/m/c`, `0 0 before meanwhile`},
 }
 
-// TestMachinesDevices: those of another machine are devices of this kernel.
+// TestMachinesDevices: the devices of another machine appear as real devices in the local kernel.
 func TestMachinesDevices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()

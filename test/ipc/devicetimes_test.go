@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// deviceTimes prints figures of node 1, which uses the devices of node 2; $1 is the address of that, $2
-// how many MiB of the disk are used, and $3 how many bytes are read one by one.
+// deviceTimes measures node 1's access to the devices of node 2. $1 is node 2's address, $2 the MiB of disk to use,
+// and $3 the number of single-byte reads.
 var deviceTimes = deviceScript{name: "times", script: `MIB=$2 BYTES=$3
 rate() { local began=$(date +%s%N); "$@" 2>/dev/null; local took=$(($(date +%s%N) - began))
 	awk "BEGIN { printf \"%.1f\\n\", $MIB * 1048576 * 1000 / $took }"; }
@@ -37,7 +37,7 @@ func logTimes(t *testing.T, out string) {
 	}
 }
 
-// TestIPCTimesKernelDevices measures them with CUSE and nbd, on emulated machines.
+// TestIPCTimesKernelDevices measures remote devices with CUSE and nbd, on emulated machines.
 func TestIPCTimesKernelDevices(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -46,14 +46,14 @@ func TestIPCTimesKernelDevices(t *testing.T) {
 	logTimes(t, m.Must(m.First, "bash /srv/dev-times 10.55.0.100 32 400 | sed 's/^/said: /'"))
 }
 
-// TestIPCTimesDevices measures them where they are regular files.
+// TestIPCTimesDevices measures remote devices that are presented as regular files.
 func TestIPCTimesDevices(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	c, _, _ := deviceLab(t, []deviceScript{deviceTimes})
 	logTimes(t, c.Script(1, "bash /srv/dev-times 10.85.0.2 64 2000 | sed 's/^/said: /'"))
-	// The console is neither behind the gate nor in the view.
+	// The console has neither the seccomp filter nor the clusterwide view.
 	const open = "/srv/devices times /dev/null r open 50000"
 	inside, outside := 1e9, 1e9
 	for range 15 {

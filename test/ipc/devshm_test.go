@@ -8,7 +8,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestDevShm: what users make in /dev/shm is the same file on all nodes.
+// TestDevShm: a file that a user creates in /dev/shm is the same file on all nodes.
 func TestDevShm(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py", "devshm.py", "shmlocks.py", "shmtmpfs.py")
@@ -53,7 +53,7 @@ rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	})
 }
 
-// Open files go on, also those without a name, and their memory is free when they are closed.
+// Open files, even unlinked ones, survive daemon restarts. Closing them frees their memory.
 func shmRolesDie(c *harness.Cluster) {
 	c.Script(2, "head -c 1M /dev/zero >/dev/shm/theirs; echo named >/dev/shm/named")
 	c.StartJob(1, "user", `cd /dev/shm; head -c 1M /dev/zero >ours; exec 3<ours 4<theirs 5<named 6>>again; rm ours theirs; touch /run/opened

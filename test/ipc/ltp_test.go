@@ -14,7 +14,8 @@ import (
 	"ssi/test/harness"
 )
 
-// ltpResults is how many checks of a case of the Linux Test Project have passed, and its lines about those that have not.
+// ltpResults returns the number of passed checks in a Linux Test Project case's output, and the lines about the other
+// checks.
 func ltpResults(output string) (passed int, bad []string) {
 	return strings.Count(output, "TPASS"), regexp.MustCompile(`(?m)^.*(TFAIL|TBROK).*$`).FindAllString(output, -1)
 }
@@ -47,7 +48,7 @@ func ltpCases(t *testing.T, tree string) (all []ltpCase) {
 			if source {
 				name = filepath.Base(filepath.Dir(path)) + "_" + name
 			}
-			if name != "shmget02" { // it sets vm.nr_hugepages, which is the machine's
+			if name != "shmget02" { // it sets the host's vm.nr_hugepages
 				all = append(all, ltpCase{name, path})
 			}
 		}
@@ -55,8 +56,8 @@ func ltpCases(t *testing.T, tree string) (all []ltpCase) {
 	return all
 }
 
-// program builds it, if it is a source. Such a one tells its result by its exit status, which then becomes a line as the
-// others print them.
+// program compiles the case if it is a source file. Such a case reports by exit status, which is converted to a result
+// line like those of the other cases.
 func (k ltpCase) program(t *testing.T, tree string) (path, after string) {
 	if filepath.Ext(k.path) != ".c" {
 		return k.path, ""
@@ -82,13 +83,13 @@ func TestIPCSuite(t *testing.T) {
 	if got := c.RunLogin(1, string(source), "gcc", "-shared", "-fPIC", "-xc", "-", "-o", "/srv/spread.so"); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
-	const brief = "LTP_RUNTIME_MUL=0.1 " // of those that try a race again and again
+	const brief = "LTP_RUNTIME_MUL=0.1 " // shortens cases that repeat a race
 	for _, k := range cases {
 		c.Subtest(k.name, func(c *harness.Cluster) {
 			path, after := k.program(c.T, tree)
 			plain, _ := exec.Command("unshare", "--ipc", "sh", "-c", brief+"$0"+after, path).CombinedOutput()
 			want, wrong := ltpResults(string(plain))
-			if k.name == "mq_notify03" { // one of its threads may exit before another has told of its check
+			if k.name == "mq_notify03" { // one of its threads may exit before another reports its check
 				want = min(want, 6)
 			}
 			program, err := os.ReadFile(path)

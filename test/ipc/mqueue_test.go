@@ -158,7 +158,7 @@ func queueEnds(home, a, b *puppet) {
 	noQueuesOpen(home.c, 1, 2, 3)
 }
 
-// noQueuesOpen waits until the roles have none.
+// noQueuesOpen waits until the nodes' daemons have no queue open.
 func noQueuesOpen(c *harness.Cluster, nodes ...id.Node) {
 	c.T.Helper()
 	for _, n := range nodes {
@@ -169,7 +169,7 @@ func noQueuesOpen(c *harness.Cluster, nodes ...id.Node) {
 	}
 }
 
-// queueMakers: of those who make a name at the same time, one does.
+// queueMakers: when several processes create the same name concurrently, exactly one succeeds.
 func queueMakers(c *harness.Cluster) {
 	all := []*puppet{startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)}
 	for range 30 {
@@ -199,7 +199,7 @@ func ownQueues(c *harness.Cluster) {
 	home.says(`mq_unlink("/own")`, "0")
 }
 
-// queueLimits: what cannot work from another node says so.
+// queueLimits: operations that cannot work from another node return an error.
 func queueLimits(c *harness.Cluster) {
 	home, p := startPuppet(c, 1), startPuppet(c, 2, harness.Nobody()...)
 	home.does(`os.umask(0); q = mq_open("/limits", O_RDWR | O_CREAT)`)
@@ -218,7 +218,7 @@ func queueLimits(c *harness.Cluster) {
 func queueMoves(c *harness.Cluster) {
 	home, p := startPuppet(c, 1), startPuppet(c, 2)
 	home.does(`q = mq_open("/moves", O_RDWR | O_CREAT)`)
-	// A child does it: the streams of a puppet are not its own.
+	// Use a child, because a puppet shares its standard streams.
 	const child = `subprocess.Popen([sys.executable, "-Sc", """import ctypes
 c, b = ctypes.CDLL(None), ctypes.create_string_buffer(16)
 q, answers = c.mq_open(b"/moves", 0), c.mq_open(b"/answers", 1)
@@ -240,7 +240,7 @@ while (n := c.mq_receive(q, b, 16, None)) > 0: c.mq_send(answers, b, n, 1)"""], 
 	noQueuesOpen(c, 1, 2, 3)
 }
 
-// queueMovesFromHome: who has made a queue moves with it, and with its registration for notification.
+// queueMovesFromHome: a queue's creator migrates with its descriptor and its notification registration.
 func queueMovesFromHome(c *harness.Cluster) {
 	other, p := startPuppet(c, 2), startPuppet(c, 1)
 	p.does(`import resource; os.umask(0o027); q = mq_open("/made", O_RDWR | O_CREAT); r = mq_open("/made", O_RDONLY | O_NONBLOCK)`)
@@ -256,7 +256,7 @@ func queueMovesFromHome(c *harness.Cluster) {
 		p.says(`receive(r)`, "EAGAIN")
 		p.says(`send(r, "x")`, "EBADF")
 	}
-	p.says(`size(), notify(q)`, "(80, 0)") // it has the queue itself again
+	p.says(`size(), notify(q)`, "(80, 0)") // the descriptor is native again
 	if got := c.RunLogin(1, "", "migrate", "2", p.pid); got.Status == 0 || !strings.Contains(got.Stderr, "sigev_value") {
 		c.T.Errorf("a process has left its registration: %+v", got)
 	}
@@ -293,7 +293,7 @@ func queueFaults(c *harness.Cluster) {
 	noQueuesOpen(c, 1, 2)
 }
 
-// TestIPCQueuesOnce: while roles are killed and connections break, each message arrives once and in order.
+// TestIPCQueuesOnce: each message arrives once and in order while daemons are killed and connections break.
 func TestIPCQueuesOnce(t *testing.T) {
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	home, sender, receiver := startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)
@@ -320,7 +320,8 @@ func TestIPCQueuesOnce(t *testing.T) {
 	t.Log(sent, "messages")
 }
 
-// TestIPCNotifiedWhileMoving: no notification is lost or doubled, whenever in a move its message comes.
+// TestIPCNotifiedWhileMoving: no notification is lost or duplicated, at whatever point of a migration the message
+// arrives.
 func TestIPCNotifiedWhileMoving(t *testing.T) {
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	home, p := startPuppet(c, 1), startPuppet(c, 2)

@@ -7,11 +7,11 @@ import (
 	"ssi/test/harness"
 )
 
-// medians has a puppet time statements: median(text) is in microseconds.
+// medians defines median(text) for a puppet, which times a statement in microseconds.
 const medians = `median = lambda text, n=2000: round(sorted(__import__("timeit").repeat(text, number=1, repeat=n, globals=globals()))[n // 2] * 1e6, 1)`
 
-// TestIPCTimesQueuesAndNames prints what message queues, bind(2) and listen(2) cost, beside a process that is not
-// behind the gate. Python's share is in both.
+// TestIPCTimesQueuesAndNames measures message queues, bind(2) and listen(2) with and without the seccomp filter. Both
+// figures include Python's overhead.
 func TestIPCTimesQueuesAndNames(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")

@@ -15,7 +15,7 @@ import (
 	"ssi/test/harness"
 )
 
-// puppet is a user's process of testdata/puppet.py.
+// puppet is a user process that runs testdata/puppet.py, which evaluates the lines that the test sends.
 type puppet struct {
 	c       *harness.Cluster
 	node    id.Node
@@ -59,7 +59,7 @@ func startPuppetOf(c *harness.Cluster, n id.Node, cmd lab.Cmd) *puppet {
 	return p
 }
 
-// begin gives it a line, whose answer is for next or then.
+// begin sends a line to the puppet. The methods next and then read the reply.
 func (p *puppet) begin(format string, args ...any) {
 	p.c.T.Helper()
 	p.last = fmt.Sprintf(format, args...)
@@ -93,7 +93,7 @@ func (p *puppet) ask(format string, args ...any) string {
 	return p.next()
 }
 
-// does has it carry out a statement.
+// does makes the puppet execute a statement.
 func (p *puppet) does(format string, args ...any) {
 	p.c.T.Helper()
 	p.begin(format, args...)
@@ -106,7 +106,7 @@ func (p *puppet) says(expression, want string) {
 	p.then(want)
 }
 
-// comesTo asks until it says what is wanted.
+// comesTo evaluates an expression repeatedly until its value is want.
 func (p *puppet) comesTo(expression, want string) {
 	p.c.T.Helper()
 	testkit.Eventually(p.c.T, fmt.Sprintf("%s is %s on node %d", expression, want, p.node), func() bool {
@@ -114,7 +114,7 @@ func (p *puppet) comesTo(expression, want string) {
 	})
 }
 
-// waitsIn gives it a line, and returns when it sleeps in the system call of a number.
+// waitsIn sends a line, and returns once the puppet blocks in system call nr.
 func (p *puppet) waitsIn(nr int, line string) {
 	p.c.T.Helper()
 	p.begin("%s", line)

@@ -17,7 +17,7 @@ import (
 	"ssi/test/harness"
 )
 
-// asksPages prints what the role iod of a node says of its shared memory.
+// asksPages prints the shared memory status of a node's iod.
 const asksPages = `/usr/bin/python3 -Sc 'import _socket as s
 c = s.socket(s.AF_UNIX); c.connect("/run/ssi/iod.sock"); c.send(b"{\"method\":\"` + api.MethodPages + `\"}\0")
 print(c.recv(1 << 20)[:-1].decode())'`
@@ -29,7 +29,7 @@ func startSharing(t *testing.T, n int) *harness.Cluster {
 	return harness.StartOneRoot(t, n, "shared.c")
 }
 
-// TestSharedMemory: processes of all nodes see one memory, and SIGBUS for what has died.
+// TestSharedMemory: processes on all nodes see the same memory, and get SIGBUS for lost pages.
 func TestSharedMemory(t *testing.T) {
 	t.Parallel()
 	c := startSharing(t, 3)
@@ -46,13 +46,13 @@ func TestSharedMemory(t *testing.T) {
 	}
 }
 
-// segment makes one on a node.
+// segment creates a System V shared memory segment on node n.
 func segment(c *harness.Cluster, n id.Node, size int64) string {
 	c.T.Helper()
 	return c.Script(n, fmt.Sprint("/srv/shared make ", size))
 }
 
-// pages is what a node says of a segment; nothing if it is native there.
+// pages returns node n's status of a segment, or the zero value if the segment is native there.
 func pages(c *harness.Cluster, n id.Node, segment string) (m api.SharedMemory) {
 	c.T.Helper()
 	var answer struct{ Parameters api.PagesReply }
@@ -65,7 +65,7 @@ func pages(c *harness.Cluster, n id.Node, segment string) (m api.SharedMemory) {
 	return m
 }
 
-// holds starts a process that takes steps with a segment, and more of them when goOn is called.
+// holds starts testdata/shared.c on a segment. It runs steps now, and later when goOn is called.
 func holds(c *harness.Cluster, n id.Node, name, segment, steps, later string) (goOn func() string) {
 	c.T.Helper()
 	c.StartJob(n, name, fmt.Sprintf("mkfifo /run/%s.in; /srv/shared %s %s say ready line %s <>/run/%[1]s.in", name, segment, steps, later))
@@ -99,14 +99,14 @@ read x <&4; read x <&4
 a 2 attach move fork 1 add 0 1 await 0 5 racers 5 race 8192 20; a 3 attach add 0 1 await 0 5 racers 5 race 8192 20; all; end
 on 3 attach get 8192 get 8200 | uniq | wc -l
 for n in 1 2 3; do a $n attach forks 64 20 straddle 50; done; all; on 2 attach get 64; ipcrm -m $i`, "^status 0\n1\n120\n$")
-	// The kernel waits for pages, too. Who only reads sees what is written, and cannot write.
+	// Accesses by the kernel also wait for pages. A read-only attachment sees writes and cannot write.
 	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); run $S $i readonly say here await 16384 7 get 16384; read x <&4
 a 3 readonly await 16384 7 put 16384 1; on 3 attach put 4096 7; on 2 attach copy 4096 16384; all; end; ipcrm -m $i`,
 		"^SIGSEGV\n7\nstatus 0\n$")
-	// So does who has a namespace of PIDs.
+	// A process in its own PID namespace also shares the memory.
 	c.Expect(nil, harness.SharedPrelude+`i=$($S make 4096); run onnode 2 $S $i attach put 0 1 say here line get 0; read x <&4
 unshare -pf $S $i attach add 0 1 detach; ask; end; ipcrm -m $i`, "^2\nstatus 0\n$")
-	// More than a link takes at once, also on the way home.
+	// Transfer more pages than a link carries at once, including back to the home node.
 	c.Expect(nil, harness.SharedPrelude+`i=$($S make 4194304); on 2 attach fill 1; on 3 attach check 1 fill 2; on 1 attach check 2; ipcrm -m $i`, "^$")
 }
 
@@ -115,7 +115,7 @@ func sharedFutexes(c *harness.Cluster) {
 a 1 attach barrier 10 lock 20 turns 0 2 10; a 2 attach barrier 10 lock 20 turns 1 2 10; a 3 attach fork 1 barrier 10 lock 20
 all; on 1 attach get 4096; ipcrm -m $i`, "^80\n$")
 
-	// Waiters of two nodes on one page leave it alone, and are woken from a third.
+	// Waiters on two nodes do not contend for their page, and a third node wakes them.
 	i := segment(c, 1, 4096)
 	c.StartJob(1, "idle", "/srv/shared "+i+" attach init 1 put 0 1 wait 0 say woken")
 	c.StartJob(2, "idle", "/srv/shared "+i+" attach await 0 1 wait 1 say woken")
@@ -130,7 +130,7 @@ all; on 1 attach get 4096; ipcrm -m $i`, "^80\n$")
 	c.ExpectEqual("the waiters", c.WaitJob(1, "idle")+" "+c.WaitJob(2, "idle"), "woken woken")
 }
 
-// A segment is left alone until another node comes, and after it has gone. What nobody has touched costs nothing.
+// A segment is native before another node attaches it and after that node detaches. Untouched pages cost nothing.
 func sharedNativeAgain(c *harness.Cluster) {
 	i := segment(c, 1, 1<<40)
 	here := holds(c, 1, "home", i, "attach put 0 1", "get 0 get 0xff00000000 count detach count")
@@ -147,7 +147,7 @@ func sharedNativeAgain(c *harness.Cluster) {
 		len(guest.PIDs) != 1 || guest.Home != 1 {
 		c.T.Errorf("at home %+v, on node 2 %+v", home, guest)
 	}
-	if home.Handovers > 0 && (len(home.Hottest) == 0 || home.Hottest[0].Offset != 4096) { // unless that is long ago
+	if home.Handovers > 0 && (len(home.Hottest) == 0 || home.Hottest[0].Offset != 4096) { // the rate may be 0 by now
 		c.T.Errorf("the page that was fought for is not the hottest: %+v", home)
 	}
 	there()
@@ -165,14 +165,14 @@ print(ctypes.CDLL(None).ptrace(0x4206, $(pgrep -f "^$S $i"), 0, 0)); input()"; r
 on 2 attach; echo >&3; end; on 2 attach add 0 1; ipcrm -m $i`, "^attach: ENOMEM\nstatus 0\n$")
 	c.WaitLog(1, "memory cannot be shared with other nodes", "it is being traced")
 	c.ExpectEqual("the process that was traced", traced(), "4")
-	// Of another user; too large for the caller; no descriptor to spare; in another namespace.
+	// Attaching fails for another user, without address space, without a free descriptor, and in another namespace.
 	c.Expect(nil, harness.SharedPrelude+`i=$(onnode 2 $S make 1073741824 0604); setpriv --reuid=9 --regid=9 --clear-groups $S $i readonly get 0 attach
 (ulimit -v 500000; $S $i attach); prlimit --nofile=4 $S $i attach
 unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\nattach: ENOMEM\nattach: EINVAL\n$")
 }
 
 func sharedMoves(c *harness.Cluster) {
-	// Two count in a segment that was removed, and one of them goes round; a third only reads.
+	// Two processes count in a removed segment while one of them migrates. A third only reads.
 	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); on 1 attach init 1
 $S $i attach add 0 1 race 8192 1000000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000000 & R=$!
 run $S $i readonly await 0 2 say here $(yes line get 8192 | head -4) line get 0 await 16384 1 detach count; read x <&4
@@ -180,10 +180,10 @@ migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migra
 $S $i attach wait 0 add 16384 1 3>&- 4<&- & W=$!; until grep -qs futex /proc/$W/wchan; do sleep 0.01; done; migrate 3 $W >/dev/null
 on 1 attach put 8208 -9 post 0; wait $Q $R $W; on 1 attach get 8192 get 8200 | uniq | wc -l; ipcrm -m $i; ask; end`,
 		"^1\n2\nnow: EINVAL\nstatus 0\n$")
-	// It is the only user of a segment that nobody can find any more.
+	// The migrating process is the only user of a removed segment.
 	c.Expect(nil, harness.SharedPrelude+`i=$($S make 8192); run $S $i attach put 4096 9 say here line get 4096 add 4096 1 line get 4096 count
 read x <&4; ipcrm -m $i; migrate 2 $P >/dev/null; ask; migrate 1 $P >/dev/null; ask; end`, "^9\n10\nnow: 1 attached, mode 1600\nstatus 0\n$")
-	// Files of /dev/shm, mapped and open, with a name and without; their other user stays.
+	// Mapped and open files in /dev/shm, both linked and unlinked. The other process that uses them stays.
 	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=/dev/shm/moves; truncate -s 8192 $i; $S $i attach close add 0 1 await 0 5 get 0 & Q=$!
 run /usr/bin/python3 -Suc 'import mmap, os, sys
 named, unnamed = (os.open("/dev/shm/" + name, os.O_RDWR | os.O_CREAT) for name in ("moves", "gone"))
@@ -211,7 +211,7 @@ func sharedSilentNode(c *harness.Cluster) {
 }
 
 func sharedRolesDie(c *harness.Cluster) {
-	// The node daemons, and a network that is away for a moment, cost nothing.
+	// Node daemon restarts and brief network failures lose nothing.
 	i := segment(c, 1, 65536)
 	for _, n := range []id.Node{1, 2} {
 		c.StartJob(n, "race", "/srv/shared "+i+" attach add 0 1 race 8192 1000000000")
@@ -220,7 +220,7 @@ func sharedRolesDie(c *harness.Cluster) {
 	c.KillDaemon(1, "node")
 	c.KillDaemon(2, "node")
 	c.Script(2, `ss -K -t state established dst `+lab.Addr(1)+` >/dev/null`)
-	c.Script(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // that ends them
+	c.Script(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // ends the race jobs
 	c.ExpectEqual("the counters", c.WaitJob(1, "race")+c.WaitJob(2, "race"), "")
 	c.ExpectEqual("their sums", c.Script(3, "/srv/shared "+i+" attach get 8192 get 8200 | uniq | wc -l; ipcrm -m "+i), "1")
 
@@ -234,7 +234,7 @@ func sharedRolesDie(c *harness.Cluster) {
 	c.ExpectEqual("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
 	c.ExpectEqual("a new process there", c.Script(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
 	three2 := holds(c, 3, "three2", i, "attach put 16384 5", "")
-	// What PID 1 keeps of another segment is damaged: that costs this one only.
+	// Damage to the state that PID 1 stores for one segment affects only that segment.
 	other := segment(c, 1, 8192)
 	const last = "/proc/$(pgrep -xf 'ssi iod')/fd"
 	notes := "ls -l " + last + " | awk '/memfd:ssi-mapping/ { print $9 }'"

@@ -14,8 +14,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestIPCSegmentOfPostgres: a server with all its buffers in a segment goes on while that is shared, read by another
-// node, and native again; clients of another node are at work meanwhile.
+// TestIPCSegmentOfPostgres: a server with all its buffers in a segment keeps serving remote clients while the segment
+// is shared, is read by another node, and becomes native again.
 func TestIPCSegmentOfPostgres(t *testing.T) {
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/pgbench")
 	if len(programs) == 0 {
@@ -35,8 +35,8 @@ pg_ctl -s -D $D/db stop; ipcs -m | grep -c ^0x || grep -c 'FATAL\|PANIC\|ERROR' 
 		`^(processed: 300/300\n){2}status 0\nprocessed: 300/300\n900\|t\n0\n0\n$`)
 }
 
-// TestIPCPagesUnderKills: roles are killed and connections broken at any moment while three nodes attach a segment and
-// count in it. Each process ends, and a word that can still be read has all that was added to it.
+// TestIPCPagesUnderKills: daemons are killed and connections broken at random while three nodes attach a segment and
+// count in it. No process hangs, and a counter that is still readable has lost no increment.
 func TestIPCPagesUnderKills(t *testing.T) {
 	c := startSharing(t, 3)
 	rng, whole := rand.New(rand.NewPCG(1, 2)), 0
@@ -46,7 +46,7 @@ func TestIPCPagesUnderKills(t *testing.T) {
 		for n := id.Node(1); n <= 3; n++ {
 			c.StartJob(n, fmt.Sprint("count", round), "for k in 1 2 3 4 5; do /srv/shared "+i+" attach forks 4096 10 detach 2>&1 || echo failed; done")
 		}
-		testkit.Must(t, retry.Pause(t.Context(), time.Duration(rng.IntN(100))*time.Millisecond)) // the moment
+		testkit.Must(t, retry.Pause(t.Context(), time.Duration(rng.IntN(100))*time.Millisecond)) // a random moment
 		kills := round%3 != 0
 		if kills {
 			c.KillDaemon(victim, "iod")
@@ -67,7 +67,7 @@ func TestIPCPagesUnderKills(t *testing.T) {
 	t.Logf("%d of %d rounds have lost nothing", whole, rounds)
 }
 
-// TestIPCPagesCutOff: a node that has lost the cluster does not go on reading its copy of a page that others write.
+// TestIPCPagesCutOff: a node that loses contact with the cluster stops reading its copy of a page that others write.
 func TestIPCPagesCutOff(t *testing.T) {
 	c := startSharing(t, 3)
 	i := segment(c, 1, 4096)

@@ -13,8 +13,8 @@ import (
 	"ssi/test/harness"
 )
 
-// sharedOnMachines is run by a user of node 1. What it prints is the same for a segment and for a file of
-// /dev/shm. Then comes a file of CFS.
+// sharedOnMachines runs on node 1. It prints the same output for a segment and for a file in /dev/shm, and then tests
+// a CFS file.
 const sharedOnMachines = harness.DialogPrelude + `S=/srv/shared; on() { n=$1; shift; ssi onnode $n $S $i "$@"; }
 truncate -s 65536 /dev/shm/file
 for i in $($S make 65536) /dev/shm/file; do
@@ -30,7 +30,7 @@ on 1 attach get 8192 get 8200 | uniq | wc -l; on 2 attach get 4096
 $S $(ssi onnode 2 $S make 12000) calls | tail -4
 `
 
-// TestMachinesShareMemory: the same with Debian's kernel, one for each node.
+// TestMachinesShareMemory checks shared memory with a separate Debian kernel on each node.
 func TestMachinesShareMemory(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestSharedSockets: names that are each node's own in the kernel are reached from all nodes.
+// TestSharedSockets: sockets with node-local names are reachable from all nodes.
 func TestSharedSockets(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
@@ -25,7 +25,7 @@ func TestSharedSockets(t *testing.T) {
 	t.Run("faults", func(t *testing.T) { sharedSocketFaults(c.For(t)) })
 }
 
-// has waits until a node has that of a name: something for each node that offers it.
+// has waits until node n lists the states in want for a socket name, one for each node that offers the name.
 func has(c *harness.Cluster, n id.Node, name string, want ...string) {
 	c.T.Helper()
 	testkit.Eventually(c.T, fmt.Sprintf("node %d has %q of %s", n, want, name), func() bool {
@@ -49,7 +49,7 @@ func abstractSockets(c *harness.Cluster) {
 	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 65534, 65534))")
 	client.says(`peer()`, "("+server.pid+", 0, 0)")
 
-	// It starts anew on another node, and its connection goes on.
+	// The server restarts on another node, and its existing connection keeps working.
 	server.does(`s.close()`)
 	other.does(`s = serve("@bus", socket.SOCK_SEQPACKET)`)
 	server.says(`c.send(b"bye")`, "3")
@@ -65,7 +65,7 @@ func abstractSockets(c *harness.Cluster) {
 	client.comesTo(`call(`+padded+`)`, "None")
 	server.says(`answer(s), s.close()`, "('hello', None)")
 
-	// What runs once on each node has its name on each, and keeps its clients while another one is away.
+	// A per-node server binds the same name on each node, and keeps its clients while another instance is down.
 	server.does(`s = serve("@each")`)
 	has(c, 3, "@each", api.SocketProxy)
 	other.does(`s = serve("@each"); call("@each", "own")`)
@@ -87,7 +87,7 @@ func abstractSockets(c *harness.Cluster) {
 	}
 }
 
-// service starts a puppet that is not behind the gate, as the services of systemd are.
+// service starts a puppet without the seccomp filter, like a systemd service.
 func service(c *harness.Cluster, n id.Node, by ...string) *puppet {
 	c.T.Helper()
 	return startPuppetOf(c, n, lab.Cmd{Args: by, Console: true})
@@ -105,7 +105,8 @@ func socketsInRun(c *harness.Cluster) {
 	stranger.says(`call("`+name+`")`, "EACCES")
 	stranger.says(`serve("`+name+`")`, "EADDRINUSE")
 
-	// A server of this node wins: behind the gate as if there were no file, and else as over a stale one.
+	// A local server takes precedence. With the seccomp filter it binds as if there were no file. Without the filter
+	// it must remove the file, like a stale socket.
 	has(c, 3, name, api.SocketProxy)
 	client.does(`s = serve(%q); call(%[1]q, "own")`, name)
 	client.says(`answer(s), s.close(), os.unlink("`+name+`")`, "('own', None, None)")
@@ -113,7 +114,7 @@ func socketsInRun(c *harness.Cluster) {
 	second.does(`os.unlink(%q); os.seteuid(7); s = serve(%[1]q); call(%[1]q, "own")`, name)
 	second.says(`answer(s)`, "own")
 
-	// When that has crashed and the first one has started anew, its file is replaced.
+	// After the local server crashes and the first server restarts, a proxy replaces the stale file.
 	second.kill()
 	server.does(`s.close(); os.unlink(%q)`, name)
 	has(c, 1, name)
@@ -121,7 +122,7 @@ func socketsInRun(c *harness.Cluster) {
 	server.does(`s = serve(%q)`, name)
 	has(c, 3, name, api.SocketProxy)
 
-	// Nothing is put through a link, into the directory of another user, or over a file.
+	// No proxy is created through a symbolic link, in another user's directory, or over a file.
 	c.Must(2, "sh", "-c", "ln -s /etc /tmp/.X11-unix; touch /run/docker.sock")
 	c.Must(3, "install", "-d", "-o", "9", "/tmp/.X11-unix")
 	server.does(`os.seteuid(0); os.mkdir("/tmp/.X11-unix"); x, d = serve("/tmp/.X11-unix/X9"), serve("/run/docker.sock")`)
@@ -208,7 +209,7 @@ func TestIPCSharedServers(t *testing.T) {
 				c.KillDaemon(n, "iod")
 				reached()
 			}
-			c.StartJob(2, "x", "Xvfb :7 -screen 0 320x200x24") // once on each node, as ever
+			c.StartJob(2, "x", "Xvfb :7 -screen 0 320x200x24") // each node can still run its own server
 			c.WaitOutput(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
 			testkit.Must(t, c.Crash(c.Context(), 3))
 			c.WaitOutput(2, psql, "No such file or directory")

@@ -12,8 +12,8 @@ import (
 	"ssi/test/harness"
 )
 
-// asOnLinux compares what a script of testdata prints on plain Linux with what it does on node 1, together with node 1 and with
-// node 2.
+// asOnLinux compares a testdata script's output on plain Linux with its output on node 1, with node 1 and then node 2
+// as its peer.
 func asOnLinux(c *harness.Cluster, script string) {
 	want, err := exec.Command("unshare", "--ipc", "--mount", "sh", "-c",
 		"mount -t tmpfs tmpfs /dev/shm && /usr/bin/python3 -B testdata/"+script+" -").CombinedOutput()
@@ -68,7 +68,7 @@ ipcrm -a; ids; onnode 2 ipcs | grep -c ^0x || true`,
 			`Message queue id: 0\n1\n2\n3\n2\n(1 0|0 1) 2 \.\n\.\n0\n$`)
 }
 
-// Of those who make a key at the same time, on any node, one does.
+// When processes on any nodes create the same key concurrently, exactly one succeeds.
 func sysvOneKey(c *harness.Cluster) {
 	c.Expect(nil, `s=$(ipcmk -S 1 | tr -dc 0-9); for n in 1 2 3 1; do onnode $n `+withSysV(`s = int(sys.argv[1])
 semop(s, (0, 1, 0)), until(lambda: values(s, 1) == (4,))
@@ -76,8 +76,8 @@ print(sum(call("msgget", key, CREAT | EXCL) != "EEXIST" for key in range(1, 101)
 awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n100\n$")
 }
 
-// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end, wherever it goes: from and to the
-// node of the set, which may be its home. It may give back on one node what it has taken on another.
+// A process migrates while it waits, and keeps its SEM_UNDO adjustments until it exits. It moves from and to the set's
+// node, which may be its home node. It may release on one node what it acquired on another.
 func sysvMoves(c *harness.Cluster) {
 	for _, home := range []string{"1", "3"} {
 		c.Expect(nil, withSysV(`s, q = there(`+home+`, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
@@ -101,7 +101,7 @@ print(until(lambda: not os.path.exists(f"/proc/{mover.pid}")), values(s, 200)[::
 	}
 }
 
-// No message is lost or doubled when the daemons and the caller's role are killed; who waits goes on waiting.
+// No message is lost or duplicated when the node daemons and the caller's iod are killed. Waiters keep waiting.
 func sysvDaemonsDie(c *harness.Cluster) {
 	q := c.Script(2, "ipcmk -Q | tr -dc 0-9")
 	c.StartJob(1, "waiter", withSysV(`print(receive(`+q+`, kind=1 << 40))`))
@@ -126,7 +126,7 @@ while not os.path.exists("/run/enough"):
 		c.T.Errorf("who has waited got %s", got)
 	}
 
-	// Of a call that the home's role had when it was killed nobody knows what came. The objects stay.
+	// If iod on the home node is killed, its pending calls have an unknown outcome. The objects survive.
 	s := c.Script(2, "ipcmk -S 1 | tr -dc 0-9")
 	c.StartJob(1, "unknown", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
 	c.WaitOutput(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
@@ -142,7 +142,7 @@ func sysvNodeDies(c *harness.Cluster) {
 	ours := c.Script(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
 	c.StartJob(3, "holder", withSysV(`semop(`+ours+`, (0, -1, UNDO)), semop(`+theirs+`, (0, -1, 0))`))
 	c.WaitOutput(1, withSysV(`print(values(`+ours+`, 1))`), "(0,)")
-	// Who has outlived its origin keeps what it holds, though it has not called from where it is.
+	// A process that outlives its home node keeps its semaphores, even if it made no call from its current node.
 	kept := c.Script(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
 	c.StartJob(3, "survivor", withSysV(`migrate(1), semop(`+kept+`, (0, -1, UNDO)), migrate(2), open("/run/pid", "w").write(str(os.getpid())), signal.pause()`))
 	c.WaitMatch(2, "cat /run/pid", `^\d+$`)
@@ -161,7 +161,8 @@ func sysvNodeDies(c *harness.Cluster) {
 	c.WaitOutput(1, held, "(1,)")
 }
 
-// TestIPCKilledWhileMoving: what a process holds by SEM_UNDO is held while it lives and given back once, whenever in a move it is killed.
+// TestIPCKilledWhileMoving: a semaphore taken with SEM_UNDO is held while the process lives and is released once, at
+// whatever point of a migration the process is killed.
 func TestIPCKilledWhileMoving(t *testing.T) {
 	c := harness.StartOneRoot(t, 3, "sysv.py")
 	for _, home := range []string{"1", "2"} {

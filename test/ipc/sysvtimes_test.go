@@ -11,8 +11,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestIPCTimesSysV measures System V and /dev/shm beside a process of the same node that is not behind the gate. A figure is the
-// least of three medians.
+// TestIPCTimesSysV measures System V IPC and /dev/shm with and without the seccomp filter on the same node. Each
+// figure is the lowest of three medians.
 func TestIPCTimesSysV(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; SSI_BENCH=1 runs it")

@@ -34,7 +34,7 @@ func sysvFrozenNode(c *harness.Cluster) {
 }
 
 // sysvUndoBeforeWait checks that a parent on the home of a set sees the adjustment applied as soon as wait(2) returns,
-// also if the child's node is slow or the child is killed.
+// even if the child's node is slow or the child is killed.
 func sysvUndoBeforeWait(c *harness.Cluster) {
 	c.Expect(nil, withSysV(`s = call("semget", 0, 1, 0o600)
 def iod(how): subprocess.run(["onnode", "-n", "2", "sh", "-c", f"kill -{how} $(localview pgrep -P 1 -xf ssi.iod)"])

@@ -59,7 +59,7 @@ func unixSharedDisk(c *harness.Cluster) {
 ssi cfs move /srv/d 3 >/dev/null; echo after; ./unixways try d/s | grep -c refused'; wait`, "^before\nafter\n0\n$")
 }
 
-// TestIPCTimesSockets measures unix sockets on CFS, beside one in a tmpfs and beside TCP.
+// TestIPCTimesSockets measures unix sockets on CFS, compared with one in a tmpfs and with TCP.
 func TestIPCTimesSockets(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-ipc` runs it")

@@ -8,13 +8,13 @@ import (
 	"ssi/test/harness"
 )
 
-// unixCases runs those of unixsockets.py: all, if none is named.
+// unixCases runs the named cases of unixsockets.py, or all if none is named.
 func unixCases(c *harness.Cluster, dir, nodes string, cases ...string) {
 	c.T.Helper()
 	c.Script(1, "/usr/bin/python3 -BS /srv/unixsockets.py "+dir+" "+nodes+" "+strings.Join(cases, " "))
 }
 
-// TestUnixSockets: sockets with a path and fifos on CFS are those of all nodes, whatever moves or dies.
+// TestUnixSockets: named sockets and FIFOs on CFS work across nodes, despite migrations and failures.
 func TestUnixSockets(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
@@ -43,7 +43,7 @@ setpriv --reuid=65534 sh -c 'ls /.cfs:ipc:01; true' 2>&1; touch /.cfs:ipc:01 2>&
 		"^one\n<1>\n<2>\ny\n141\nnode2\nnode3\n(No such device\n){2}.*No such file or directory\n.*Operation not permitted\n$")
 }
 
-// unixRoleStill: who waits for the role iod can be killed, and nobody else waits.
+// unixRoleStill: a process that waits for a stopped iod can be killed, and other processes do not block.
 func unixRoleStill(c *harness.Cluster) {
 	c.Expect(nil, `cd /srv; mkfifo still; iod=$(localview pgrep -P 1 -xf 'ssi iod'); kill -STOP $iod
 localview sh -c 'cat still & until grep -q "request_wait\|fuse" /proc/$!/wchan; do sleep 0.01; done
