@@ -6,7 +6,7 @@ import (
 	"ssi/test/harness"
 )
 
-// programs makes two in $D: i386 is cat(1) of 32 bits, and vfork one that stands in vfork(2) until its input has a line.
+// programs builds two programs in $D: i386 is a 32-bit cat(1), and vfork blocks in vfork(2) until it reads a line.
 const programs = `gcc -m32 -nostdlib -static -xassembler -o $D/i386 - <<'END'
 	.globl _start
 _start:	mov $3, %eax; xor %ebx, %ebx; lea -64(%esp), %ecx; mov $64, %edx; int $0x80
@@ -20,7 +20,7 @@ int main() { char c; if (!vfork()) read(0, &c, 1), _exit(0); execlp("cat", "cat"
 END
 `
 
-// TestBadMoves: each gets one line, and the process goes on where it is.
+// TestBadMoves: each refused migration prints one line and leaves the process running.
 func TestBadMoves(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 2)
@@ -29,7 +29,7 @@ func TestBadMoves(t *testing.T) {
 	for _, bad := range []struct{ script, why string }{
 		{programs + "run $D/i386; ask >/dev/null; migrate 2 $P", "32-bit program"},
 		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "has exited"},
-		// The second one comes while the first waits for it to stop.
+		// A second migration is requested while the first waits for the process to stop.
 		{programs + sleeps + `migrate 2 $P 2>$D/first & until grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done
 migrate 2 $P 2>&1 | grep -q 'being migrated' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "uninterruptible sleep"},
 		{`run /usr/bin/python3 -uc 'import sys, threading, time
@@ -46,7 +46,7 @@ migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of mem
 			`^migrate: cannot migrate process \d+: .*`+bad.why+".*\n$")
 	}
 
-	// A move needs no disk, also for a file that has lost its name.
+	// A migration needs no disk space, even for an unlinked file.
 	c.Expect(nil, harness.DialogPrelude+`onnode 2 sh -c 'for d in /run /tmp; do mount -o remount,size=2m $d; ! cat /dev/zero >$d/full; done' </dev/null 2>/dev/null
 exec 5>$D/gone; rm $D/gone; head -c 3000000 /dev/zero | tr '\0' x >&5; run cat; exec 5>&-; ask a; migrate 2 $P >/dev/null; ask b; where_pid $P; end`,
 		"^a\nb\n2\nstatus 0\n$")

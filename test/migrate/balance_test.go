@@ -15,8 +15,8 @@ import (
 	"ssi/test/harness"
 )
 
-// spinners has a script start so many processes of a shell that never sleep, after some commands, and print their PIDs.
-// They are forked, so nothing places them when they begin.
+// spinners defines a shell function that starts busy-looping shells, after some set-up commands, and prints their
+// PIDs. They are forked, so levelling at exec does not place them.
 const spinners = `spinners() {
 	$1 -c "$3
 		for i in \$(seq $2); do (while :; do :; done) >/dev/null 2>&1 & echo \$!; done" </dev/null
@@ -45,7 +45,7 @@ func spin(c *harness.Cluster, shell string, count int, first string) []string {
 	return pids
 }
 
-// runQueues is how many tasks each node has to run, as "[3 0 0]".
+// runQueues returns the number of runnable tasks on each node, as "[3 0 0]".
 func runQueues(c *harness.Cluster) string {
 	loads, err := harness.Call[api.Loads](c.Context(), c, 1, api.ProcessLoads, api.ListLoads{})
 	testkit.Must(c.T, err)
@@ -68,7 +68,7 @@ func awaitRunQueues(c *harness.Cluster, want string) {
 	})
 }
 
-// TestBalance: registered processes move to where there is room, and no others.
+// TestBalance: only registered processes migrate to nodes with spare capacity.
 func TestBalance(t *testing.T) {
 	t.Parallel()
 	c := startLevelled(t, 3)
@@ -100,7 +100,7 @@ func TestBalance(t *testing.T) {
 	awaitRunQueues(c, "[3 3 0]")
 	c.Expect(nil, "ssi balance --dry-run -n 1", "node 3 is not a target: levelling is off there")
 	c.Expect(nil, "loadlevel -a on", "^$")
-	awaitRunQueues(c, "[3 2 1]") // one moves on, and what is left on node 1 cannot
+	awaitRunQueues(c, "[3 2 1]") // one migrates again; those left on node 1 cannot
 	c.WaitLog(1, "cannot migrate a process to level the load", device, "ptmx")
 	c.Expect(nil, "ssi balance --dry-run -n 1", device+` "spin" stays: its last migration failed: .*ptmx`)
 	c.Expect(nil, fmt.Sprintf("for p in %s %s %s; do where_pid $p; done", other, pinned, device), "^1\n1\n1\n$")
@@ -112,7 +112,7 @@ func TestBalanceTimes(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	c := startLevelled(t, 4)
-	used := func() time.Duration { // by the daemon of node 1
+	used := func() time.Duration { // CPU time of node 1's daemon
 		pid, _, _ := c.NodeDaemon(1)
 		ticks, err := strconv.Atoi(strings.TrimSpace(c.Must(1, "awk", "{print $14 + $15}", "/proc/"+pid+"/stat")))
 		testkit.Must(t, err)
@@ -129,7 +129,7 @@ func TestBalanceTimes(t *testing.T) {
 		c.Expect(nil, "loadlevel -a on", "^$")
 	}
 	for range 3 {
-		c.Expect(nil, "pkill -x spin; sleep 15", "^$") // until the averages have forgotten them
+		c.Expect(nil, "pkill -x spin; sleep 15", "^$") // let the load averages decay
 		began := time.Now()
 		spin(c, "/srv/spin", 16, "")
 		awaitRunQueues(c, "[4 4 4 4]")

@@ -10,7 +10,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestExecLevelling: registered programs begin where there is room, and give what they would have given here.
+// TestExecLevelling: registered programs start on nodes with spare capacity, and give the same results as locally.
 func TestExecLevelling(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3, "job.c", "batch.py")
@@ -65,7 +65,7 @@ except OSError as e: print(e, "on1")'`,
 
 	c.Expect(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(env -i ./new$i) != on1 ]; do sleep 0.05; done
 f=$(mktemp); echo a >$f; cat $f; rm $f; gcc -c b/f0.c && ls f0.o; exit 7'; echo $?; ./other`, "^a\nf0.o\n7\non1\n$")
-	// A guest has mounts of its own, which are watched as long as a bash-ll that has begun on that node lives.
+	// A migrated process has its own mounts, which are watched while a bash-ll started on its current node is alive.
 	c.Expect(nil, `cd /srv; mkfifo /tmp/hold; bash-ll -c 'read </tmp/hold' &
 onnode 2 bash-ll -c 'echo 1 >/proc/$$/goto; until read n </proc/$$/where; [ $n = 1 ]; do :; done
 until [ $(./other) != on1 ]; do sleep 0.05; done; read n </proc/$$/context; echo $n' </dev/null; echo >/tmp/hold; wait`, "^2\n$")
@@ -75,7 +75,7 @@ until [ $(./other) != on1 ]; do sleep 0.05; done; read n </proc/$$/context; echo
 	levelledWithoutDaemons(c)
 }
 
-// levelledJob: one of an interactive shell has its terminal.
+// levelledJob: a levelled job of an interactive shell keeps its terminal.
 func levelledJob(c *harness.Cluster) {
 	s := c.OpenTerminal(1)
 	s.Type(harness.LevellingPrelude + "/srv/job -; echo status $?\n")

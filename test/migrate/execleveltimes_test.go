@@ -17,7 +17,7 @@ import (
 	"ssi/test/harness"
 )
 
-// pin gives node n the CPU n-1, for all that runs there.
+// pin binds all processes of node n to CPU n-1.
 func pin(c *harness.Cluster, n id.Node) {
 	c.Must(n, "sh", "-c", fmt.Sprintf("for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp %d $p; done; :", n-1))
 }
@@ -63,7 +63,7 @@ until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 	execs("sent to another node", "bash", "job", 40)
 }
 
-// throttle gives a node a share of a processor, in the time of which all its CPUs are: they are emulated by that.
+// throttle emulates a node's CPUs by limiting the whole node to a share of one host CPU.
 func throttle(c *harness.Cluster, n id.Node, share float64) {
 	c.T.Helper()
 	const period = 10000 // µs

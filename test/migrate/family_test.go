@@ -32,7 +32,7 @@ to $3; ask 'kids[3].kill(), wait(3), os.system("exit 1")'; end`,
 			`^0\n\('0x300', None, '0x137f', None, '0xffff'\)\n\(b'got it', 7, None, '0xf', \(0, 0\)\)\n\(None, '0x9', 256\)\nstatus 0\n$`)
 	}
 
-	// Children that have ended go along, and a script moves between two of its commands.
+	// Zombie children migrate with their parent, and a script migrates between two of its commands.
 	c.Expect(nobody, harness.DialogPrelude+"run "+parent+`; ask 0; migrate 2 $P >/dev/null
 ask '[(k.terminate(), os.waitid(os.P_PID, k.pid, os.WEXITED | os.WNOWAIT).si_status)[1] for k in kids[1:3]], kids[3].kill(), os.waitid(1, kids[3].pid, 0x1000004)[3]'
 migrate 3 $P >/dev/null; migrate 1 $P >/dev/null; ask '[wait(n) for n in range(4)]'; end`,
@@ -41,7 +41,7 @@ migrate 3 $P >/dev/null; migrate 1 $P >/dev/null; ask '[wait(n) for n in range(4
 for n in 2 3 1 3; do until pgrep -xg $P sleep >/dev/null; do :; done; migrate $n $P >/dev/null; where_pid $P; done
 migrate -g 2 $P >/dev/null; where_pid $P; : >/srv/enough; end`, "^2\n3\n1\n3\n2\nstatus 0\n$")
 
-	// A script with its pipeline, three generations: all of it is there afterwards, and ends as it would have.
+	// A script with a pipeline, three generations deep, migrates completely and exits as usual.
 	c.RunLogin(1, `sh -c 'cat | tr a-z A-Z; exit 3'; echo "inner $?"; exit 5`, "tee", "/srv/script")
 	const script = `run setsid sh /srv/script; until [ $(pgrep -cg $P) = 4 ] && pgrep -xg $P tr >/dev/null && pgrep -xg $P cat >/dev/null; do sleep 0.01; done
 where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
@@ -60,12 +60,12 @@ migrate 2 $K >/dev/null; migrate -n 2 $P >/dev/null; [ $(ps -o ppid= $K) = $P ] 
 		0, "^$", "it traces its child")
 }
 
-// TestScatteredFamily: parents and children go wherever they are sent, in any order, and wherever they were born.
+// TestScatteredFamily: parents and children can migrate to any node in any order, wherever they were forked.
 func TestScatteredFamily(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-	// Each child says its parent when it is signalled, and stops itself or ends.
+	// Each child reports its parent when signalled, and then stops itself or exits.
 	const breeder = `/usr/bin/python3 -uc '
 import os, signal as s, sys
 def spawn():
@@ -81,10 +81,10 @@ for line in sys.stdin: print(eval(line))
 ' `
 	for _, moves := range []string{
 		"K P2 K2",             // a child follows its parent
-		"K P2 K2 K3",          // and goes on
-		"K P2 K2 K1",          // or home
+		"K P2 K2 K3",          // and migrates again
+		"K P2 K2 K1",          // or returns home
 		"K P2 K2 P3 P2 P1",    // the parent leaves it, and comes back
-		"P2 K P3",             // born on the way
+		"P2 K P3",             // forked away from home
 		"P2 K P3 P2",          // the parent comes back to it
 		"P2 K P1",             // or home without it
 		"P2 K P1 K1 K3 P3 K2", // where it follows
@@ -102,14 +102,14 @@ kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; [ -z "$L" ] || ask
 	for n := id.Node(1); n <= 3; n++ {
 		c.WaitMatch(n, "cat /proc/.local/*/comm 2>/dev/null | grep -c 'ssi-surrogate\\|python'", "^0\n$")
 	}
-	// With the node where it was born a child is lost.
+	// A child is lost with the rexecd of the node where it was forked.
 	c.RunLogin(1, harness.DialogPrelude+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits; ask "wait($K)"; end`, "tee", "/tmp/script")
 	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1; until [ -e /tmp/waits ]; do sleep 0.01; done", "^$")
 	c.KillDaemon(3, "rexecd")
 	c.WaitMatch(1, "tail -2 /tmp/said", "^0x9\nstatus 0\n$")
 }
 
-// TestMovedTogether: what processes have in common they keep.
+// TestMovedTogether: processes that migrate together keep their shared resources.
 func TestMovedTogether(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
@@ -121,13 +121,13 @@ func TestMovedTogether(t *testing.T) {
 	}
 	c.ExpectStatus(nil, harness.DialogPrelude+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; migrate 2 $P; K=$(pgrep -nP $P); prlimit --nofile=0: -p $K
 migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\nok\nstatus 0\n$", `is shared with process \d+\n.*process \d+: its open file limit is 0`)
-	// A pipeline in full work, at home and born on the way.
+	// A busy pipeline, started locally or by onnode.
 	for _, start := range []string{"", "onnode 2"} {
 		c.Expect(nil, harness.DialogPrelude+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows
 until [ -s $D/flows ] && K=$(pgrep -g $P md5sum); do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $K; done; : >/srv/go; end; seq 2000000 | md5sum`,
 			"^3\n1\n2\n3\n(6736d7273b6d064962343221daf13702  -\n)status 0\n6736d7273b6d064962343221daf13702  -\n$")
 	}
-	// Its members have come one by one, so that their pipe goes through their home; and that is full.
+	// The members migrated one by one, so their pipe is relayed through the home node. The pipe is full.
 	c.Expect(nil, harness.DialogPrelude+`run setsid sh -c 'yes | md5sum'; until Y=$(pgrep -g $P yes) && K=$(pgrep -g $P md5sum); do sleep 0.01; done
 migrate 2 $Y $K $P >/dev/null; migrate -g 3 $P >/dev/null; `+where+`; kill -PIPE $Y; end`, "^3\n[0-9a-f]{32}  -\nstatus 0\n$")
 }
@@ -141,7 +141,7 @@ for n in 1 2 3; do until P=$(pgrep -xf "sleep 9875$n"); do sleep 0.01; done; pla
 migrate 2 $P >/dev/null; where_pid $P; [ "$(ps -o ppid=,pgid=,sid= -p $P)" = "$place" ]; done`, "^2\n2\n2\n$")
 }
 
-// TestDrain: what can move outlives the node.
+// TestDrain: processes that can migrate survive the shutdown of a drained node.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
@@ -157,7 +157,8 @@ setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	c.WaitMatch(1, "cat /srv/status", "^138\n$")
 }
 
-// TestReapedChild: a child that has been at its parent's home, and was waited for elsewhere, is none when that comes home.
+// TestReapedChild: a child that visited its parent's home node and was reaped elsewhere does not reappear when the
+// parent returns home.
 func TestReapedChild(t *testing.T) {
 	t.Parallel()
 	harness.StartOneRoot(t, 2).Expect(nil, `/usr/bin/python3 -Sc 'import ctypes, os

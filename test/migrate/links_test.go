@@ -38,7 +38,7 @@ until grep -qs '"state":"down"' /run/ssi/links.json; do sleep 0.01; done; ip lin
 	}
 }
 
-// TestFilesOfNodes: what a node tells of itself is asked for again whenever somebody opens the file.
+// TestFilesOfNodes: a node's status files are fetched again on every open.
 func TestFilesOfNodes(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)

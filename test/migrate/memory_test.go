@@ -15,7 +15,7 @@ import (
 	"ssi/test/harness"
 )
 
-// startChurning is a lab of three nodes with churn.c, whose leases last while it is busy.
+// startChurning starts a three-node lab with churn.c, and with leases long enough for the load.
 func startChurning(t *testing.T) *harness.Cluster {
 	if err := sys.ServesFaults(); err != nil {
 		t.Skipf("skipped: post-copy needs userfaultfd(2) for faults of the kernel: %v", err)
@@ -25,7 +25,7 @@ func startChurning(t *testing.T) *harness.Cluster {
 	return c
 }
 
-// TestMemory: it is the same however it goes, while the process runs and changes it.
+// TestMemory: every copy method preserves memory that the process keeps changing.
 func TestMemory(t *testing.T) {
 	t.Parallel()
 	c := startChurning(t)
@@ -49,7 +49,7 @@ later post\nok \d+
 status 0
 $`)
 
-	// Of a process that writes faster than the network carries, the rest comes later.
+	// If a process writes faster than the network can copy, the remaining pages follow by post-copy.
 	testkit.Must(t, c.Delay(c.Context(), 2, 3, 5*time.Millisecond))
 	c.Expect(nil, harness.DialogPrelude+how+`run onnode 2 /usr/bin/python3 -uc 'import sys, threading
 b, lock = bytearray(16 << 20), threading.Lock()
@@ -69,11 +69,11 @@ m.madvise(18)
 if os.fork(): os.wait()
 print(m[::4096].count(b"x"))'`, "^0\n6144\n$")
 
-	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
+	// During post-copy the process forks, remaps memory and requests another migration, which waits for the pages.
 	c.Expect(nobody, harness.DialogPrelude+`run onnode 2 /srv/churn 16; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
 ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)
 
-	// So does a checkpoint. Who ends needs no more, and nothing is left.
+	// A checkpoint also waits. A process that exits needs no more pages, and nothing leaks.
 	testkit.Must(t, c.Delay(c.Context(), 1, 3, 20*time.Millisecond))
 	c.Expect(nil, harness.DialogPrelude+`run /srv/churn 16 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
 ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
@@ -84,11 +84,11 @@ ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
 	}
 }
 
-// TestMemoryLosses: pages that come later outlive the node daemons on their way. Without them a process is killed.
+// TestMemoryLosses: post-copy survives node daemon restarts. A process whose pages are lost is killed.
 func TestMemoryLosses(t *testing.T) {
 	t.Parallel()
 	c := startChurning(t)
-	// lacking has a process move from node 2 and make two more, and calls lose while all three lack pages.
+	// lacking migrates a process from node 2, has it fork two more, and calls lose while all three lack pages.
 	lacking := func(to id.Node, then, want string, lose func(child, orphan string)) {
 		t.Helper()
 		testkit.Must(t, c.Delay(c.Context(), 2, to, 150*time.Millisecond)) // 128 MiB take 5 s and more then
@@ -109,7 +109,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 				c.WaitMatch(3, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]") // it still lacks pages
 				c.KillDaemon(n, "node")
 			}
-			if allMoves() { // for longer than an answer may take
+			if allMoves() { // cut the link for longer than the reply timeout
 				c.WaitServing(harness.FirstNodes(3))
 				testkit.Must(t, errors.Join(c.Cut(c.Context(), 2, 3, false), retry.Pause(c.Context(), 6*time.Second)))
 			}
@@ -118,7 +118,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 
 	losses := []struct {
 		to, node           id.Node
-		role, says, status string // onnode says 255 of a command whose rexecd has died
+		role, says, status string // onnode exits with 255 if the command's rexecd dies
 	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "255"},
 		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
 	if !allMoves() {

@@ -16,7 +16,7 @@ for line in sys.stdin:
     print(h.hexdigest()[:4], ballast.count(b"x"), ctypes.CDLL(None).syscall(0x5501))
 ' `
 
-// watcher is a program that makes a file in a directory for each line, and prints what its second watch says of that.
+// watcher is a program that creates a file for each input line, and prints the event from its second inotify watch.
 const watcher = `/usr/bin/python3 -uc '
 import ctypes, os, sys
 c, new = ctypes.CDLL(None), sys.argv[1] + "/new"
@@ -26,7 +26,7 @@ for _ in sys.stdin:
     os.mkdir(new); os.rmdir(new); event = os.read(i, 99); print(event[0], event[16:19].decode())
 ' `
 
-// TestMigrate: a program goes on on another node, and neither it nor its parent notices.
+// TestMigrate: a program continues on another node, and neither it nor its parent notices.
 func TestMigrate(t *testing.T) {
 	t.Parallel()
 	c, dir := harness.StartOneRoot(t, 3, "nouns.c"), "/srv"
@@ -35,7 +35,8 @@ func TestMigrate(t *testing.T) {
 	c.Expect(nil, nouns+"migrate -n 2 $P; ask; where_pid $P; migrate 2 $P; ask; where_pid $P; end",
 		`^ok\n\d+ could move to node 2, with \d\.\d MiB.\nok\n1\n\d+ has moved to node 2, .* ms.\nok\n2\nstatus 42\n$`)
 
-	// Of a user; asked for from another node; with its relatives; stopped, continued and killed there.
+	// An unprivileged process migrates at another node's request, keeps its relatives, and is stopped, continued and
+	// killed on the target.
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	c.Expect(nobody, harness.DialogPrelude+"run "+hasher+"9; ask a; onnode 3 migrate 2 $P >/dev/null; ask b; end", "^60b7 9 1\ndd8c 9 2\nstatus 0\n$")
 	c.Expect(nil, harness.DialogPrelude+`sleep 600 & P=$!; asleep $P; kin() { ps -o ppid=,pgid=,sid=,args= $P; }; was=$(kin)
@@ -44,10 +45,10 @@ until grep -q 'State:.t' /proc/.local/$P/status; do sleep 0.01; done; kill -CONT
 	// A program that only this node has, in the middle of a pipeline.
 	c.Expect(nil, harness.DialogPrelude+`cp /bin/cat $D/cat; seq 300000 | $D/cat | { until [ -e $D/go ]; do sleep 0.01; done; md5sum; } &
 until P=$(pgrep -xf $D/cat); do sleep 0.01; done; migrate 2 $P >/dev/null; : >$D/go; wait; seq 300000 | md5sum`, `^(daef482d6c698625ab13d987d14e8781  -\n){2}$`)
-	// A program of Go. With a home it would have a file of counters mapped to write.
+	// A Go program. With HOME set, it would have a writable mapping of its telemetry counters.
 	c.Expect(nil, harness.DialogPrelude+`run env -u HOME -u XDG_CONFIG_HOME gofmt; until grep -qs '^0 0x0 ' /proc/$P/task/*/syscall; do sleep 0.01; done
 migrate 2 $P >/dev/null; echo "package   p" >&3; end`, "^package p\nstatus 0\n$")
-	// No signal is lost or comes twice on the way.
+	// No signal is lost or duplicated during migration.
 	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import signal as s
 s.pthread_sigmask(s.SIG_BLOCK, [40]); print(input())
 for _ in range(int(input())): s.sigwait([40])
@@ -59,7 +60,7 @@ n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`,
 	checkpoints(c, dir)
 }
 
-// movedJob: one of an interactive shell stays that.
+// movedJob: a migrated job remains a job of its interactive shell.
 func movedJob(c *harness.Cluster) {
 	s := c.OpenTerminal(1)
 	s.Type("sed s/^/got-/\n")
@@ -86,7 +87,7 @@ func movedJob(c *harness.Cluster) {
 	}
 }
 
-// refusals: each is one line, and the process goes on where it is.
+// refusals: each refused migration prints one line and leaves the process running.
 func refusals(c *harness.Cluster, dir string) {
 	for has, why := range map[string]string{
 		`s = socket.socket(socket.AF_NETLINK, 2)`:                                          `descriptor 3 \(socket:.*\): only TCP, UDP and Unix sockets`,
@@ -131,7 +132,7 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 	}
 }
 
-// checkpoints: a program goes on from its file, as often as it is saved.
+// checkpoints: a program resumes from its checkpoint, however often it is saved.
 func checkpoints(c *harness.Cluster, dir string) {
 	c.Expect(nil, harness.DialogPrelude+fmt.Sprintf("run %s/nouns %[1]s; ", dir)+`pid=$P; ask; ssi checkpoint $pid img; ask
 for i in $(seq 10); do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){12}status 42\n$")

@@ -14,13 +14,14 @@ import (
 	"ssi/test/harness"
 )
 
-// touring is what the scripts of machineMoves begin with. tour asks before and after each move.
+// touring is the prelude of the scripts in machineMoves. tour queries the program before and after each migration.
 const touring = harness.DialogPrelude + reaches + about + `where_pid() { ssi where_pid $1; }
 to() { ssi migrate "$@" $P >/dev/null; }
 tour() { ask; for n; do to $n; ask; done; }
 `
 
-// machineMoves are scripts for node 1, and all that they print, in one line. What comes by post-copy is in small pages.
+// machineMoves are scripts for node 1, with their expected output joined into one line. Post-copy delivers small
+// pages.
 var machineMoves = []struct{ name, script, want string }{
 	{"nouns", `run /srv/nouns /srv; tour ${1:-2}; where_pid $P; end; [ "$1" ] || ssi onnode 2 bash $0 1`,
 		"ok ok 2 status 42 ok ok 1 status 42"},

@@ -12,8 +12,8 @@ import (
 	"ssi/test/harness"
 )
 
-// withSockets has a script run sockets.py with harness.DialogPrelude, toward node 3.
-// visit is what that says to a client of a node.
+// withSockets returns a prelude that runs sockets.py against node 3, using harness.DialogPrelude. Its function visit
+// prints the program's reply to a client on a given node.
 func withSockets(c *harness.Cluster) string {
 	c.Install("echo.py", "sockets.py")
 	for _, n := range []id.Node{1, 3} {
@@ -47,7 +47,8 @@ func TestMovedWaits(t *testing.T) {
 until [ -e $D/over ]; do for how in "-n 2" 2 1; do sleep 0.2; migrate $how $P >/dev/null; done; done; end`, "^on time\nstatus 0\n$")
 }
 
-// TestServedFiles: those that only one node has are used from the others, and are the files themselves again there.
+// TestServedFiles: node-local files stay usable after a migration, and are opened directly again when the process
+// returns.
 func TestServedFiles(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
@@ -81,7 +82,7 @@ status 0
 	}
 }
 
-// tours are the ways of a process that checks itself: it stays, moves once, and goes round the nodes.
+// tours returns the routes of a self-checking process: no migration, one migration, and a round of all nodes.
 func tours() []string {
 	if testing.Short() {
 		return []string{"2 3 1"}
@@ -89,7 +90,7 @@ func tours() []string {
 	return []string{"", "2", "2 3 2 1 3 1"}
 }
 
-// TestCarriedFiles: pidfds, and descriptors that are on their way through sockets.
+// TestCarriedFiles: pidfds, and descriptors in flight in sockets, survive migration.
 func TestCarriedFiles(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "carried.py", "parent.py")
@@ -100,13 +101,14 @@ run /usr/bin/python3 /srv/carried.py $other; ask; migrate -n 2 $P >/dev/null; fo
 	}
 	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 /srv/carried.py; pid=$P; ask
 for i in 1 2; do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){3}status 42\n$")
-	// A child that has gone ahead is there itself.
+	// The pidfd refers to a child that migrated to the target first.
 	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import os, signal
 child = os.pidfd_open(os.fork() or (os.closerange(0, 3), signal.pause())); print(input()); input()
 signal.pidfd_send_signal(child, 15); print(os.waitid(os.P_PIDFD, child, os.WEXITED).si_status)'; ask a
 migrate 2 $(pgrep -P $P) >/dev/null; migrate 2 $P >/dev/null; ask; end`,
 		"^a\n15\nstatus 0\n$")
-	// Children stay, on each node that it has been to, and its pidfds reach them. So they do when one has followed it, and gone on.
+	// The parent leaves a child on each node that it visits. Its pidfds reach them all, even a child that follows it
+	// and then migrates again.
 	const parent = harness.DialogPrelude + `run setsid /usr/bin/python3 /srv/parent.py; ask; first=$(pgrep -oP $P)
 over() { end; while pgrep -s $P -r R,S,T >/dev/null; do sleep 0.01; done; }
 `
@@ -136,7 +138,7 @@ if not (child := os.fork()): signal.sigwait([10]); os.read(lines, 3); os._exit(0
 print(input()); input(); os.kill(child, 10); os.wait(); print(os.read(lines, 2))'; ask a; migrate 2 $P >/dev/null; ask; end`, "^a\nb'02'\nstatus 0\n$")
 }
 
-// TestNamedSockets: clients find a server by its names of unix(7), wherever it goes; so do those that were waiting.
+// TestNamedSockets: new and waiting clients reach a server by its unix(7) addresses wherever it migrates.
 func TestNamedSockets(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "named.py")
@@ -147,14 +149,15 @@ both() { ask; echo >&5; read -r line <&6; echo $line; }; migrate -n 2 $P >/dev/n
 for n in `+tour+`; do migrate $n $P >/dev/null; both; done; migrate -n 3 $P >/dev/null; both; exec 5>&-; wait $C; echo $?; end
 while grep -q '@packets\|datagrams' /proc/net/unix; do sleep 0.01; done`, "^(ok\n)+42\nstatus 42\n$")
 	}
-	// A connection that waits on the node of the process holds it there, and is not lost.
+	// A pending connection on the process's node prevents the migration, and is not lost.
 	c.ExpectStatus(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import select, socket
 l = socket.socket(1); l.bind("waits"); l.listen(); print(input()); select.select([l], [], []); print(input()); input(); print(l.accept()[0].recv(9))'
 ask a; migrate 2 $P >/dev/null; /usr/bin/python3 -Sc 'import _socket as s; c = s.socket(1); c.connect("waits"); c.send(b"early")'
 ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections are waiting to be accepted")
 }
 
-// TestRelayedPipes: small writes stay whole among those of a process that stays, and packets stay packets.
+// TestRelayedPipes: small writes stay atomic among those of a process that has not migrated, and packet boundaries are
+// preserved.
 func TestRelayedPipes(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "pipes.py")

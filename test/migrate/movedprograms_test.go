@@ -7,8 +7,8 @@ import (
 	"ssi/test/harness"
 )
 
-// roam has a script move $P round the nodes, at random moments, while the rest of a line runs, and until it has been
-// everywhere. That is to go on until /srv/enough is there. After a refusal it waits for the current round of work to
+// roam defines a shell function that migrates $P at random moments while a command runs, until $P has visited every
+// node. The command must run until /srv/enough exists. After a refusal, roam waits for the current round of work to
 // end, so that one slow transaction counts as one refusal.
 const roam = harness.DialogPrelude + `roam() { rm -f /srv/enough; ("$@") 3>&- & W=$!; made=0
 until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 1)) $P >/dev/null 2>>$D/refused && made=$((made + 1)) ||
@@ -17,7 +17,7 @@ until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 
 work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); : >$D/round; done; }
 `
 
-// TestMovedPrograms: real programs are moved in full work.
+// TestMovedPrograms: real programs migrate under load.
 func TestMovedPrograms(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "nouns.c")
@@ -32,7 +32,7 @@ roam count; kill $K; wait $K 2>/dev/null; echo $?; awk '$1 != NR' $D/kept | head
 insert() { ask 'insert into t select randomblob(200) from generate_series(1, 100); select 1;' >/dev/null; sleep 0.02; }
 fill() { exec 3>$D/in; work insert; ask "select count(*) = 100 * $n from t;"; ask 'pragma integrity_check;'; }; roam fill; end`, "^1\n1\nok\nstatus 0\n$")
 
-	// A compiler with its driver, toward the same object.
+	// A compiler migrates with its driver and produces the same object file.
 	c.Expect(nil, harness.DialogPrelude+`cd /srv; export TMPDIR=/srv; (echo '#include "/srv/waits"'; seq -f 'int f%g(int x) { return x * x / 77 + 1; }' 300) >many.c
 : >waits; gcc -O2 -c many.c -o want.o; rm waits; mkfifo waits; run setsid gcc -O2 -c many.c -o got.o
 until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l; onnode 2 sh -c ': >/srv/waits'; end; cmp want.o got.o`, "^2\nstatus 0\n$")
@@ -43,7 +43,7 @@ until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l;
 	}
 	c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
 perf stat -x, -e task-clock -p $P sleep 0.2 2>&1; kill $P`, `^\d*[1-9].*,task-clock,`)
-	// It writes to a file that all nodes have, or that only its own has, and which its command has open, too, until that begins.
+	// perf writes to a shared or a node-local file, which its child also has open until it executes the command.
 	for _, dir := range []string{"/srv", "/tmp"} {
 		c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sha1sum /dev/zero </dev/null >/dev/null 2>&1 & echo $!'); cd `+dir+`; export HOME=/srv
 perf record -o data -e cpu-clock -p $P sh -c 'sleep 1; echo done' 2>&1; echo $?; kill $P; perf script -i data -F comm,pid | sort -u | sed "s/$P/P/"`,

@@ -16,10 +16,10 @@ import (
 	"ssi/test/harness"
 )
 
-// allMoves reports whether the long tests of moves are wanted: `make test-moves`.
+// allMoves reports whether to run the long migration tests, as `make test-all AREA=migrate` does.
 func allMoves() bool { return os.Getenv("SSI_TEST_MOVES") != "" }
 
-// talker is hasher for whom each line goes through a connection to itself.
+// talker is like hasher, but sends each line through a connection to itself.
 const talker = `/usr/bin/python3 -uc '
 import ctypes, hashlib, socket, sys, concurrent.futures as f
 h, pool, ballast, l = hashlib.md5(), f.ThreadPoolExecutor(), b"x" * int(sys.argv[1]), socket.create_server(("", 0))
@@ -45,7 +45,8 @@ for line in sys.stdin:
 os.close(order); assert os.wait()[1] == 7 << 8
 ' `
 
-// faultPoints are those of docs/migration.md, from 1: how the origin, or the target, sees that process $P is there.
+// faultPoints are the points in docs/migration.md, numbered from 1. Each has a shell condition by which the source or
+// the target detects that process $P has reached it.
 var faultPoints = [...]struct {
 	atTarget bool
 	when     string
@@ -56,8 +57,8 @@ var faultPoints = [...]struct {
 	4: {false, "! grep -qs python /proc/$P/cmdline"},
 }
 
-// moveFault is what happens at a point of a move, to the node that sees it: "node" or "rexecd" is killed, it has a
-// "pause", or the network a "cut"; or, whoever sees it, the role rexecd of the "origin" is killed.
+// moveFault is a fault at one point of a migration. It hits the node that detects the point: "node" and "rexecd" kill
+// that daemon, "pause" freezes the node, and "cut" cuts the network. "origin" always kills rexecd on the origin.
 type moveFault struct {
 	from, to id.Node
 	point    int
@@ -69,14 +70,14 @@ func (f moveFault) String() string {
 	return fmt.Sprintf("%s-%dto%d-%d-%s", map[bool]string{false: "one", true: "group"}[f.group], f.from, f.to, f.point, f.what)
 }
 
-// script is that of the program and its move, which waits for /tmp/go, and what it is to say.
+// script returns a script that starts the program and migrates it once /tmp/go exists, and its expected output.
 func (f moveFault) script() (script, says string) {
 	program, flags, nodes := talker+"1000000", "", fmt.Sprintf("[%d%d]", f.from, f.to)
 	switch {
 	case f.what != "origin":
 	case f.point == 1:
 		nodes = f.from.String()
-	case f.point < 4: // the target sees these, and the kill may be late; after the commit connections end with that role
+	case f.point < 4: // detected by the target, so the kill may follow the commit and end connections
 		program = hasher + "1000000"
 	default:
 		program, nodes = hasher+"1000000", f.to.String()
@@ -84,7 +85,7 @@ func (f moveFault) script() (script, says string) {
 	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
 	}
-	// Post-copy needs that role until all pages have followed, and the freezer cannot stop a thread that holds them.
+	// Post-copy needs rexecd until all pages are sent, and the freezer cannot stop a thread that holds them.
 	if f.what == "origin" || f.what == "pause" && f.point == 4 {
 		flags += " --memory full"
 	}
@@ -93,7 +94,7 @@ until rm go 2>/dev/null; do sleep 0.01; done; migrate %[2]s %[4]d $P >/dev/null 
 		says + nodes + "\nstatus 0\n$"
 }
 
-// allFaults is every fault at every point of every way.
+// allFaults returns every fault at every point of every route.
 func allFaults() (faults []moveFault) {
 	for _, group := range []bool{true, false} {
 		for point := 1; point < len(faultPoints); point++ {
@@ -103,7 +104,7 @@ func allFaults() (faults []moveFault) {
 		for _, way := range [][2]id.Node{{1, 2}, {2, 3}, {2, 1}} {
 			for point := 1; point < len(faultPoints); point++ {
 				for _, what := range []string{"node", "cut", "pause"} {
-					if way[1] != 1 || !faultPoints[point].atTarget { // at home nothing is made before the commit
+					if way[1] != 1 || !faultPoints[point].atTarget { // the home node creates nothing before the commit
 						faults = append(faults, moveFault{way[0], way[1], point, what, group})
 					}
 				}
@@ -113,10 +114,11 @@ func allFaults() (faults []moveFault) {
 	return faults
 }
 
-// TestMigrateFaults: whatever fails within a move, the program goes on, once, with its connections; and nodes die.
+// TestMigrateFaults: after any fault during a migration, exactly one copy of the program continues, with its
+// connections. The test also crashes nodes.
 func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 3, harness.WithProfile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
+	c := harness.Start(t, 3, harness.WithProfile("wan")) // a killed daemon must restart within the lease
 	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
 		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 1, "origin", false},
 		{1, 2, 4, "origin", false}, {2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false},
@@ -130,7 +132,7 @@ func TestMigrateFaults(t *testing.T) {
 		}
 	}
 
-	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.
+	// A process survives the death of its home node. If its current node dies, its parent sees it killed.
 	c.Expect(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
 	c.WaitMatch(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
 	c.WaitMatch(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
@@ -141,11 +143,11 @@ func TestMigrateFaults(t *testing.T) {
 }
 
 func moveWith(c *harness.Cluster, f moveFault) {
-	const late, lasts = 100 * time.Millisecond, time.Second // so that each step takes its time; of a cut or a pause
+	const late, lasts = 100 * time.Millisecond, time.Second // delay that slows each step; length of a cut or pause
 	var wg sync.WaitGroup
 	script, says := f.script()
 	c.RunLogin(1, script, "tee", "/tmp/script")
-	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // a command would end with the role rexecd
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // detached, to survive rexecd
 	pids := strings.Fields(c.Must(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
 	testkit.Must(c.T, c.Delay(c.Context(), f.from, f.to, late))
 	node := f.from
@@ -189,7 +191,7 @@ func moveWith(c *harness.Cluster, f moveFault) {
 	}
 }
 
-// TestMovedLosses: connections outlive the node daemons on their way. When their owner loses them they do not hang.
+// TestMovedLosses: forwarded connections survive node daemon restarts. If their owner loses them, they do not hang.
 func TestMovedLosses(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("wan"))
@@ -207,7 +209,7 @@ for i in 1 2 3; do : >waits; until rm go 2>/dev/null; do sleep 0.01; done; ask b
 	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n(?s:.*)ConnectionResetError(?s:.*)status 1\n$`)
 }
 
-// TestManyMoves: they leave nothing behind.
+// TestManyMoves: repeated migrations leak nothing.
 func TestManyMoves(t *testing.T) {
 	t.Parallel()
 	c, moves := harness.StartOneRoot(t, 3), 12
@@ -215,7 +217,7 @@ func TestManyMoves(t *testing.T) {
 		moves = 1000
 	}
 	tour := func(moves int) {
-		for ; moves > 0; moves -= 250 { // within the patience of one command
+		for ; moves > 0; moves -= 250 { // in batches that fit one command's timeout
 			c.Expect(nil, harness.DialogPrelude+"run "+talker+fmt.Sprintf("9; ask a; for i in $(seq %d); do migrate $((i %% 3 + 1)) $P >/dev/null; done; ask b; end",
 				min(moves, 250)), "^60b7 9 1\ndd8c 9 [123]\nstatus 0\n$")
 		}
@@ -227,7 +229,7 @@ func TestManyMoves(t *testing.T) {
 		fmt.Sscan(c.Must(n, "sh", "-c", "ls /proc/$(pgrep -P 1 -xf 'ssi rexecd')/task | wc -l"), &count)
 		return count
 	}
-	const spareThreads = 10 // the runtime keeps those that have been in system calls at one time
+	const spareThreads = 10 // the Go runtime keeps threads that were in concurrent system calls
 	const census = "wc -l </proc/self/mounts; ls /run/ssi/rexec /run/ssi/surrogates | wc -l; ls -d /proc/.local/[0-9]* | wc -l"
 	tour(6)
 	commands(6)

@@ -10,7 +10,7 @@ import (
 	"ssi/test/harness"
 )
 
-// wanderer makes the cluster's system calls that its arguments name, and prints what each says and where it is then.
+// wanderer makes the cluster system calls named by its arguments, and prints each result and its current node.
 const wanderer = `#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -31,7 +31,7 @@ int main(int argc, char **argv) {
 }
 `
 
-// TestMoveOn: a process moves from node to node and comes home, at the wish of others or its own.
+// TestMoveOn: a process migrates from node to node and back home, at its own request or that of another process.
 func TestMoveOn(t *testing.T) {
 	t.Parallel()
 	c, dir := harness.StartOneRoot(t, 3, "nouns.c"), "/srv"
@@ -53,14 +53,14 @@ for n in `+nodes+`; do migrate $n $P >/dev/null; done; : >/srv/go; wait`, `^daef
 	c.Expect(nil, harness.DialogPrelude+`seq 300000 >/srv/lines; rm /srv/go; `+slow+` </srv/lines >/srv/copy & P=$!
 until [ -s /srv/copy ]; do sleep 0.01; done; `+round+`done; : >/srv/go; wait; cmp /srv/lines /srv/copy`, "^$")
 
-	// No signal is lost or comes twice on the way.
+	// No signal is lost or duplicated during migration.
 	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import signal as s
 s.pthread_sigmask(s.SIG_BLOCK, [40]); print(input())
 for _ in range(int(input())): s.sigwait([40])
 print(s.sigtimedwait([40], 0.2))'; ask ready; (for n in 2 3 2; do migrate $n $P; done >/dev/null; : >$D/moved) 3>&- &
 n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`, "^ready\nNone\nstatus 0\n$")
 
-	// What cannot move on goes on where it is.
+	// A process that cannot migrate again keeps running where it is.
 	for script, why := range map[string]string{
 		fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir):            "permanently dropped",
 		"mkdir /srv/dir; cd /srv/dir; run cat; cd /; ask ok; migrate 2 $P; rmdir /srv/dir": "working directory",
@@ -81,7 +81,7 @@ cat /proc/self/where; run bash -c 'echo 3 >/proc/$$/goto; read; echo there'; unt
 		c.ExpectStatus(nil, `exec bash -c 'sleep 600 & P=$!; `+script+`; echo $?; kill $P'`, 0, "^1\n$", why)
 	}
 
-	// A tracer goes to who it is to trace.
+	// A tracer migrates to its tracee's node.
 	c.Expect(nil, harness.DialogPrelude+`P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); asleep $P
 strace -qq -e trace=none -p $P 2>&1 | cut -d' ' -f2 &
 until onnode 2 grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done; kill $P; wait`, "^SIGTERM\nkilled\n$")

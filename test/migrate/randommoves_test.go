@@ -13,15 +13,15 @@ import (
 	"ssi/test/harness"
 )
 
-// wander has a script move the group $P by a plan, until $1 moves are made. Each step is a pause, a node, and who goes:
-// the group, its leader, or one of its processes. Refusals are in /tmp/refused.
+// wander defines a shell function that migrates the group $P by a plan until $1 migrations succeed. Each step has a
+// pause, a node, and a subject: the group, its leader or one member. Refusals go to /tmp/refused.
 const wander = `step() { sleep $1; case $3 in group) who="-g $P";; leader) who=$P;;
 *) who=$(pgrep -g $P | awk -v n=$3 '{ p[NR] = $1 } END { print p[n % NR + 1] }');; esac; migrate $2 $who 2>>/tmp/refused; }
 wander() { made=0; : >/tmp/refused; for s in $PLAN; do case $(IFS=,; set -- $s; unset IFS; step "$@") in *"has moved"*) made=$((made + 1));; esac
 [ $made = $1 ] || [ ! -d /proc/$P ] && break; done; [ $made = $1 ] || { echo only $made moves; cat /tmp/refused; }; : >/srv/enough; }
 `
 
-// plan is the steps for wander, of which enough may be refused.
+// plan returns the steps for wander, with spare steps to allow for refusals.
 func plan(random *rand.Rand, moves int, who ...string) string {
 	var steps []string
 	for range 10*moves + 30 {
@@ -34,7 +34,7 @@ func plan(random *rand.Rand, moves int, who ...string) string {
 	return "PLAN='" + strings.Join(steps, " ") + "'\n"
 }
 
-// workloads do the same work again and again until /srv/enough is there, and print the same line for each round.
+// workloads do the same work repeatedly until /srv/enough exists, and print the same line for each round.
 var workloads = []struct {
 	name, command string
 	long          bool
@@ -53,8 +53,8 @@ with f.ThreadPoolExecutor(2) as pool:
 cat *.o | md5sum; [ ! -e /srv/enough ]; do :; done'`, true},
 }
 
-// TestRandomMoves: real programs whose processes are moved at random, alone and together, do what they do when they
-// stay. SSI_TEST_SEED repeats a plan.
+// TestRandomMoves: real programs give unchanged results while their processes migrate at random, alone and together.
+// SSI_TEST_SEED repeats a plan.
 func TestRandomMoves(t *testing.T) {
 	t.Parallel()
 	seed, err := strconv.ParseUint(os.Getenv("SSI_TEST_SEED"), 10, 64)
@@ -78,7 +78,7 @@ func TestRandomMoves(t *testing.T) {
 	}
 	try("nouns", `run /srv/nouns /srv; ask; (until [ -e /srv/enough ]; do ask; done >$D/said) & W=$!
 wander $MOVES; wait $W; uniq $D/said; end`, "^ok\nok\nstatus 42\n$", 10, "leader")
-	// A socket that sends SIGIO, as the master of nginx has them; it is refused without that owner.
+	// A socket that sends SIGIO, as in the nginx master. Migration is refused if the process is not its owner.
 	const async = `run /usr/bin/python3 -uc 'import fcntl, os, signal as s, socket, sys
 a, b = socket.socketpair(); s.pthread_sigmask(s.SIG_BLOCK, [s.SIGIO]); fcntl.fcntl(a, fcntl.F_SETFL, os.O_ASYNC)
 for owner in sys.stdin:

@@ -13,7 +13,7 @@ import (
 const reaches = `reaches() { until [ "$(where_pid $P 2>/dev/null)" = $1 ]; do sleep 0.01; done; }
 `
 
-// TestSIGMIGRATE: the signal moves a process that does not take it itself, and never ends one.
+// TestSIGMIGRATE: the signal migrates a process that does not handle it, and never terminates a process.
 func TestSIGMIGRATE(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3)
@@ -23,7 +23,7 @@ func TestSIGMIGRATE(t *testing.T) {
 /bin/kill -16 -q 0 $P; reaches 1; for i in 1 2 3 4 5 6; do kill -16 $P; done; ask b; end`, "^a\nb\nstatus 0\n$")
 	c.Expect(nil, harness.DialogPrelude+reaches+`run onnode 2 cat; ask a; /bin/kill -16 -q 3 $P; reaches 3; ask b; end`, "^a\nb\nstatus 0\n$")
 
-	// What cannot move is not ended, however the signal comes.
+	// A process that cannot migrate survives, however the signal is sent.
 	const python = harness.DialogPrelude + reaches + `run setsid /usr/bin/python3 -uc 'import ctypes, os, signal as s, sys
 `
 	for _, send := range []string{"kill -16 $P", "kill -16 -$P", "onnode 2 /bin/kill -16 -- -$P", "ask raise >/dev/null",
@@ -37,11 +37,12 @@ for line in sys.stdin: line == "raise\n" and s.raise_signal(16); print(line, end
 	c.Expect(nil, harness.DialogPrelude+"setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; /bin/kill -16 -q 9 $P", "^$")
 	c.WaitLog(1, "requested by SIGMIGRATE failed", "no such node")
 
-	// While a process is made anew at home it is traced, and only its real user is its own. That one is not refused then.
+	// While a process is restored on its home node, it is traced and only its real UID is its owner's. A signal from
+	// that user must be accepted.
 	c.Expect(nil, harness.DialogPrelude+`setpriv --ruid=65534 sleep 600 & P=$!; asleep $P; send() { setpriv --reuid=65534 /bin/kill -16 $P 2>/dev/null; echo $?; }
 send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do sleep 0.01; done; send; kill $P; wait 2>/dev/null`, "^1\n0\n$")
 
-	// Who takes it, gets it.
+	// A process that handles or waits for the signal receives it.
 	for _, takes := range []string{
 		`s.signal(16, lambda *_: print("got")); print("a"); sys.stdin.read()`,
 		`s.pthread_sigmask(0, [16]); print("a"); s.sigwait([16]); print("got")`,
@@ -60,7 +61,8 @@ send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status
 	}
 }
 
-// TestFoundWhereItLives: calls that name a process which has moved mean that, at its home and when the home is gone.
+// TestFoundWhereItLives: system calls on a migrated process's PID reach the process, both from its home node and after
+// that node is gone.
 func TestFoundWhereItLives(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3)

@@ -7,12 +7,12 @@ import (
 	"ssi/test/harness"
 )
 
-// TestSurrogate: what stays at home is small, has no files, and tells the parent all.
+// TestSurrogate: the surrogate is small, has no open files, and passes the full status to the parent.
 func TestSurrogate(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"))
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-	// It sheds both while its process runs already.
+	// The surrogate releases its memory and files only after the process has started running.
 	const small = `until [ -z "$(ls /proc/.local/$P/fd)" ] && awk '/^VmRSS/ { print $2 <= 16 }' /proc/.local/$P/status | grep 1; do
 	sleep 0.01; done; `
 	c.Expect(nil, harness.DialogPrelude+"run onnode 2 cat; ask a; "+small+"end", "^a\n1\nstatus 0\n$")
@@ -31,7 +31,7 @@ for start, move in (([], ""), (["onnode", "2"], ""), ([], "ctypes.CDLL(None).sys
 		t.Errorf("of a process that stays, of a command and of one that moves, wait4 tells %+v", got)
 	}
 
-	// Back on the node of its parent, or of its session, a command has its place, too.
+	// A command keeps its process identity even back on the node of its parent or session.
 	c.RunLogin(2, `back() {
 	onnode 1 sh -c 'echo $SSI_NODE $$ $PPID $(ps -o pgid=,sid= -p $$); exit 7' >$1 & wait $!; echo $?
 	me=$BASHPID; [ "$(cat $1)" = "$(echo 1 $! $me $(ps -o pgid=,sid= -p $$))" ] && echo same
@@ -39,7 +39,7 @@ for start, move in (([], ""), (["onnode", "2"], ""), ([], "ctypes.CDLL(None).sys
 back $(mktemp); (back $(mktemp)); back $(mktemp)`, "tee", "/tmp/back")
 	c.Expect(nobody, "onnode 2 bash /tmp/back", "^(7\nsame\n){3}$")
 
-	// They outlive the role that holds them, and so does the input that they have not read.
+	// Surrogates and their unread input survive a restart of the daemon that holds them.
 	c.RunLogin(1, harness.DialogPrelude+`late() { onnode 2 sh -c ': >/tmp/started.$$; until [ -e /tmp/go ]; do sleep 0.01; done; cat'; }
 seq 3 | late >$D/piped & seq 4 6 >$D/lines; late <$D/lines >$D/copy &
 { onnode 2 sh -c '(until [ -e /tmp/go ]; do sleep 0.01; done; echo 7) &'; : >lingers; } | cat >$D/lingered &
@@ -54,7 +54,8 @@ ask c; migrate 1 $P >/dev/null; ask d; end; wait; cat $D/piped $D/copy $D/linger
 	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n\w+ 9 1\nstatus 0\n1 2 3 4 5 6 7\n$`)
 }
 
-// TestSecondTerminal: jobs of one session on another node have their places and one terminal, as at home.
+// TestSecondTerminal: remote jobs of one session keep their process identities and share one terminal, as local jobs
+// do.
 func TestSecondTerminal(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("wan"))

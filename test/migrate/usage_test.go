@@ -20,7 +20,7 @@ func startPatient(t *testing.T, n int, files ...string) *harness.Cluster {
 const about = `about() { awk -v a=$1 -v b=$2 '{ s = "ok"; for (i = 1; i <= NF; i++) if ($i < a || $i > b) s = $0; print s }'; }
 `
 
-// TestMovedTime: the CPU time that a process has used goes along, and counts once.
+// TestMovedTime: a process's CPU time migrates with it, and is counted once.
 func TestMovedTime(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3, "spender.c")
@@ -35,7 +35,7 @@ end; times >$D/times; tail -1 $D/times | tr ms '  ' | awk '{ print ($2 + $4) * 1
 for n in 2 3 1 3 2 1; do migrate $n $P >/dev/null; ask 0 | about 280 99999; done
 for i in 1 2; do ssi checkpoint -k $pid img; wait $P 2>/dev/null; run ssi restart img; ask 0 | about 280 99999; done; end`,
 		"^(ok\n){8}status 0\n$")
-	// Its limit is reached when the kernel of its node has counted less than a second.
+	// The process reaches its CPU limit although its current kernel has counted less than a second.
 	c.Expect(nil, harness.DialogPrelude+`ulimit -c 0; run /srv/spender 1; ask 8 >/dev/null; migrate 2 $P >/dev/null; echo 3 >&3; wait $P 2>/dev/null; kill -l $?`, "^XCPU\n$")
 }
 
@@ -60,7 +60,7 @@ ask 77; migrate 2 $P >/dev/null; ask; ask 78; for n in 3 1 2 1; do migrate $n $P
 		"^(77 0 77 88\n){5}status 0\n$")
 	c.ExpectStatus(nil, harness.DialogPrelude+"run /srv/filtered; ask; migrate 2 $P; ask; end", 0, "^(77 0 77 88\n){2}status 0\n$", "which its surrogate must call")
 
-	// A file stands for the controller, which the machine of the test may have in version 1.
+	// A file simulates the controller, which the host may have bound to cgroup v1.
 	c.ExpectStatus(nil, harness.DialogPrelude+`run cat; ask a; G=/sys/fs/cgroup/own; node="nsenter -t 1 -m"
 $node sh -c "mkdir $G && echo $P >$G/cgroup.procs && mount -t tmpfs limits $G && echo 77 >$G/pids.max"
 ! migrate 2 $P >/dev/null || onnode 2 sh -c "$node cat /sys/fs/cgroup\$(sed -n s/^0:://p /proc/$P/cgroup)/pids.max" >&2; ask b; end`,
