@@ -9,13 +9,13 @@ import (
 	"ssi/test/harness"
 )
 
-// TestAdopted makes machines nodes whose daemon runs already: the next command finds a
-// node that serves, as the first steps of the README have it.
+// TestAdopted makes nodes of machines whose daemon is already running. The very next command must find the node
+// serving.
 func TestAdopted(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
 	forget(c, 2)
-	for range 3 { // the daemon looks for its files at intervals, so a command may be lucky
+	for range 3 { // the daemon polls for its files, so one round could pass by luck
 		forget(c, 1)
 		c.Must(1, "sh", "-c", "cluster init --name web && cluster token --node 2 >/run/token")
 	}
@@ -23,7 +23,7 @@ func TestAdopted(t *testing.T) {
 	if out := c.Must(2, "sh", "-c", `echo "$0" | cluster join && onnode 1 uname -n && clusternode_num`, token); !strings.HasSuffix(out, "\nnode1\n2\n") {
 		t.Errorf("the node that joined: %q", out)
 	}
-	// The node becomes the first of another cluster: the old one answers no more.
+	// The node creates another cluster, and stops answering for the old one.
 	if out := c.Must(2, "sh", "-c", "cluster init --name other --force && clustername"); !strings.HasSuffix(out, "\nother\n") {
 		t.Errorf("the cluster founded by force: %q", out)
 	}

@@ -20,22 +20,22 @@ var (
 	chaosFaults = flag.Int("chaos.faults", 10, "how many faults TestChaos makes at most")
 )
 
-// chaos makes faults of nodes 1 to 3, of which node 1 is never off or paused and
-// node 2 is not off. None of them lasts as long as a lease.
+// chaos injects faults into nodes 1 to 3. Node 1 is never off or paused, and node 2 is never off. Each fault is
+// shorter than a lease.
 type chaos struct {
 	*harness.Cluster
 	rng  *rand.Rand
 	made map[string]int
 }
 
-// last lets a few commands on node 1 go by, which is as long as a fault lasts.
+// last runs a few commands on node 1, which sets the duration of a fault.
 func (x *chaos) last() {
 	for range 1 + x.rng.IntN(8) {
 		x.Must(1, "true")
 	}
 }
 
-// fault makes one and ends it.
+// fault injects one fault and ends it.
 func (x *chaos) fault() {
 	x.T.Helper()
 	a, b := id.Node(1+x.rng.IntN(3)), id.Node(1+x.rng.IntN(2))
@@ -72,10 +72,9 @@ func (x *chaos) crash(whileOff func()) {
 	x.WaitStatus(3, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
 }
 
-// TestChaos: 10,000 signals go to processes of two nodes while daemons are killed,
-// nodes pause, links are cut and one of the nodes loses power, at random. Each signal
-// is delivered once, or its sender was told an error, or its receiver died with its
-// node.
+// TestChaos: 10,000 signals go to processes of two nodes while daemons are killed, nodes pause, links are cut and one
+// of the nodes loses power, at random. Each signal is delivered once, or its sender got an error, or its receiver died
+// with its node.
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	seed := *chaosSeed
@@ -88,7 +87,7 @@ func TestChaos(t *testing.T) {
 	epoch := len(c.History(1))
 	x := &chaos{c, rand.New(rand.NewPCG(seed, 0)), map[string]int{}}
 	release := sync.OnceFunc(holdStorm(c, 3)) // so that some signals follow the crash
-	// A pause after each signal, so that it is not over before the faults.
+	// Pause after each signal, so that the storm lasts until the faults occur.
 	safe, doomed := startStorm(c, dir, 2, 2, 1000), startStorm(c, dir, 3, 2, 1000)
 	crash := x.rng.IntN(*chaosFaults)
 	for i := 0; i < *chaosFaults && (safe.sending() || i > crash && doomed.sending()); i++ {
@@ -118,8 +117,8 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-// accountDead checks what the senders were told of a receiver that died with its
-// node. When the node is back, another process can have its number.
+// accountDead checks the senders' results for a receiver that died with its node. Once the node is back, the PID may
+// be reused.
 func (s *storm) accountDead() {
 	s.T.Helper()
 	errors := map[syscall.Errno]int{}

@@ -22,10 +22,9 @@ import (
 // oracle, and on a cluster whose other node has those processes.
 type conformance struct {
 	name  string
-	facts int // it tells at least as many
-	// onnode is how the processes are created on the other node: with -l they have PIDs
-	// of that node, and all that is said of a PID goes there; else they have the PID of
-	// their surrogate here, with its parent, group and session.
+	facts int // minimum number of facts printed
+	// onnode is how processes are created on the other node. With -l they get that node's PIDs, so all calls on them
+	// go there. Otherwise they have the PID, parent, group and session of their local surrogate.
 	onnode string
 	// differ are facts, or lines of the oracle, that are not the same across nodes.
 	differ []string
@@ -37,7 +36,7 @@ func conformances() []conformance {
 		place = "onnode 2"
 	)
 	return []conformance{
-		// SIGCONT to one of the own session is permitted; there it is another one.
+		// SIGCONT is permitted within a session, but the remote process is in another session.
 		{name: "kill", facts: 65, onnode: there, differ: []string{"alice: kill(root's, 18)", "alice: kill(bob's, 18)"}},
 		{name: "killpg", facts: 30, onnode: place},
 		{name: "killall", facts: 12, onnode: there},
@@ -52,7 +51,7 @@ func conformances() []conformance {
 		{name: "ioprio", facts: 21, onnode: place},
 		{name: "ids", facts: 40, onnode: place},
 		{name: "waits", facts: 40, onnode: place},
-		// Nobody but a terminal can send what says that a terminal sent it.
+		// Only a terminal can send a signal that is marked as coming from a terminal.
 		{name: "session", facts: 28, onnode: place, differ: []string{
 			"^C: a", "^C: b", "^\\: a", "^\\: b", "new size: a", "new size: b", "^C: c", "hang-up: a", "hang-up: b",
 		}},
@@ -64,8 +63,8 @@ func conformances() []conformance {
 // conformancePatience is more than the alarm that ends each program.
 const conformancePatience = 5 * testkit.Patience
 
-// TestConformance runs each program on plain Linux, twice, because a fact that
-// is not the same each time is none, and on the cluster.
+// TestConformance runs each program twice on plain Linux, to check that its output is deterministic, and then on the
+// cluster.
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	dir := buildConformance(t)
@@ -92,8 +91,8 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-// compare says which lines are not those of the oracle. The facts of differ are
-// others, all of them: the list shrinks with what is built.
+// compare reports lines that differ from the oracle's. Every fact in differ must differ, so that fixed cases are
+// removed from the list.
 func compare(t *testing.T, where string, want []string, output string, differ []string) {
 	t.Helper()
 	got := strings.Split(strings.TrimSuffix(output, "\n"), "\n")
@@ -108,7 +107,7 @@ func compare(t *testing.T, where string, want []string, output string, differ []
 		fact, _, _ := strings.Cut(w, " = ")
 		if (w != g) != (slices.Contains(differ, fact) || slices.Contains(differ, w)) {
 			t.Errorf("%s, line %d: %q, the oracle says %q", where, i+1, g, w)
-		} else if w != g && strings.HasSuffix(g, " = never") { // what is different is to come all the same
+		} else if w != g && strings.HasSuffix(g, " = never") { // an event may differ, but must occur
 			t.Errorf("%s, line %d: %q", where, i+1, g)
 		}
 	}
@@ -120,7 +119,7 @@ func plainLinux(t *testing.T, argv ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), conformancePatience)
 	defer cancel()
-	runtime.LockOSThread() // with which the command ends (PR_SET_PDEATHSIG), and parallel tests end threads
+	runtime.LockOSThread() // the command dies with this thread (PR_SET_PDEATHSIG), and parallel tests end threads
 	defer runtime.UnlockOSThread()
 	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", `mount -t proc proc /proc && "$@"; exit $?`, "sh"}, argv...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS, Unshareflags: unix.CLONE_NEWNS, Pdeathsig: unix.SIGKILL}

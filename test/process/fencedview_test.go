@@ -10,8 +10,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestFencedView: a shell on a node that is cut off sees the processes of that node, and none
-// of which nobody can tell whether they still run; when the node is back, it sees all.
+// TestFencedView: a shell on an isolated node sees local processes, but not those whose state is unknown. After the
+// node rejoins, it sees all.
 func TestFencedView(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)

@@ -62,7 +62,7 @@ func TestJob(t *testing.T) {
 		t.Errorf("killed by SIGUSR1, wait said %q", got)
 	}
 
-	// Scripts have no jobs, and know their children all the same.
+	// Scripts have no job control, but can still track their children.
 	for _, shell := range []string{"bash", "dash"} {
 		c.Expect(nil, shell+` -c 'onnode 2 sleep 4743 & kill -TERM $!; wait $! 2>/dev/null; echo $?' 2>/dev/null`, `^143\n$`)
 		c.Expect(nil, shell+` -c 'trap "echo trapped" USR1; onnode 2 sh -c "kill -USR1 $$"; echo $?'`, `^trapped\n0\n$`)
@@ -74,7 +74,7 @@ out = list(map(int, p.communicate()[0].split()))
 print(out == [p.pid, os.getpid(), os.getpgrp(), os.getsid(0)], p.returncode)'`, `^True 0\n$`)
 }
 
-// TestStockWatchers: what shows or traces processes while it runs.
+// TestStockWatchers checks standard tools that continuously show or trace processes.
 func TestStockWatchers(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
@@ -93,10 +93,10 @@ func TestStockWatchers(t *testing.T) {
 	s.Expect(`READY> $`)
 }
 
-// TestStoppedJobOutlivesTheDaemon: a stopped surrogate cannot tell the new daemon where its process lives, and
-// the node knows it all the same.
+// TestStoppedJobOutlivesTheDaemon: a restarted daemon knows where a process runs, although its stopped surrogate
+// cannot report that.
 func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
-	c := harness.Start(t, 2, harness.WithProfile("lan")) // whose lease leaves time to start a daemon on a busy machine
+	c := harness.Start(t, 2, harness.WithProfile("lan")) // this lease allows a daemon restart on a busy host
 	s := c.OpenTerminal(1)
 	s.Type("onnode 2 sleep 4743\n")
 	c.WaitProcesses(2, "sleep 4743", 1)
@@ -113,7 +113,8 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	s.Command("P=$(jobs -p); kill $P; while kill -0 $P 2>/dev/null; do sleep 0.05; done")
 	c.WaitProcesses(2, "sleep 4743", 0)
 
-	// Whom nobody tells of the end of his command is reached all the same. He may find out before he is continued.
+	// A caller that was not notified of its command's exit is still reachable. It may detect the exit before it is
+	// continued.
 	s.Command("wait")
 	s.Type("onnode 2 sleep 4744\n")
 	c.WaitProcesses(2, "sleep 4744", 1)

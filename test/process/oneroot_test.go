@@ -7,7 +7,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestOneRoot: nodes that live in one root have the same files and users, and for themselves what mklocalfile says.
+// TestOneRoot: nodes that share a root have the same files and users, except for files made node-local by mklocalfile.
 func TestOneRoot(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, func(o *lab.Options) { o.Root = "/" })

@@ -15,10 +15,10 @@ import (
 	"ssi/test/harness"
 )
 
-// TestOnNode: streams, statuses and ends of commands on another node.
+// TestOnNode checks the streams, exit statuses and termination of remote commands.
 func TestOnNode(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2, harness.WithProfile("wan")) // fifty commands at once may keep a daemon from the processor for seconds
+	c := harness.Start(t, 2, harness.WithProfile("wan")) // fifty concurrent commands can starve a daemon
 	t.Run("streams", func(t *testing.T) {
 		c := c.For(t)
 		got := c.RunConsole(1, "one\ntwo\n", "onnode", "2", "sh", "-c", "cat; echo error >&2; exit 3")
@@ -103,8 +103,8 @@ func TestOnNode(t *testing.T) {
 	})
 	t.Run("daemon", func(t *testing.T) {
 		c := c.For(t)
-		// As in a shell, who still holds the output is waited for by the reader of
-		// the pipe only; the command itself has ended.
+		// As in a shell, only the pipe's reader waits for a process that still holds the output. The command has
+		// exited.
 		got := c.RunConsole(1, "", "onnode", "2", "sh", "-c", "setsid sleep 2000 >/dev/null 2>&1 </dev/null & echo started")
 		if (got != harness.Result{Stdout: "started\n", Stderr: "", Status: 0}) {
 			t.Errorf("a command that leaves a daemon: %+v", got)
@@ -163,8 +163,7 @@ func TestOnNodeLost(t *testing.T) {
 	c.WaitState(1, 2, api.Down)
 }
 
-// TestCallerFenced: the node of the user loses contact; what the user runs
-// elsewhere ends there, and the user is told.
+// TestCallerFenced: when the caller's node loses contact, its remote commands end and the caller gets an error.
 func TestCallerFenced(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)

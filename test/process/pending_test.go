@@ -18,10 +18,9 @@ import (
 )
 
 const (
-	// pendingCalls is how many calls are pending at a time in make test; the variable
-	// SSI_PENDING of the environment gives another number, up to 100000, of which
-	// each node has up to pendingEach. It is lowered to half of what the machine has
-	// left of numbers (kernel.pid_max), threads and memory.
+	// pendingCalls is the default number of concurrently pending calls. SSI_PENDING overrides it, up to 100000, with
+	// at most pendingEach per node. It is capped at half of the host's spare PIDs (kernel.pid_max), threads and
+	// memory.
 	pendingCalls = 3000
 	pendingEach  = 12000
 	// userCalls equals the limit in internal/gate.
@@ -30,12 +29,11 @@ const (
 	nodeMemory = 256 << 10
 )
 
-// flood is a process on a node that is going to be silent, and threads on others
-// that all send it a signal.
+// flood is a receiver on a node that will stop responding, and threads on other nodes that each send it a signal.
 type flood struct {
 	*harness.Cluster
 	who      []string // runs a command as a user
-	dir      string   // of its files on each node, which the user may write
+	dir      string   // directory for its files on each node, writable by the user
 	programs string
 	silent   id.Node
 	receiver string // its PID
@@ -109,8 +107,7 @@ func (f *flood) sum(command string) (n int) {
 	return n
 }
 
-// end waits for the end of all calls, and returns what each was told and how often
-// its signal came.
+// end waits for all calls to return. It returns each call's result and how often its signal arrived.
 func (f *flood) end() (told map[int]syscall.Errno, came map[int]int) {
 	f.T.Helper()
 	told, came = map[int]syscall.Errno{}, map[int]int{}
@@ -122,9 +119,8 @@ func (f *flood) end() (told map[int]syscall.Errno, came map[int]int) {
 	return told, came
 }
 
-// TestPendingCalls: a great number of calls wait for a node that is silent. The
-// daemon lives and stays small, other users' calls go on, and when the node is
-// back every call ends with the right result.
+// TestPendingCalls: many calls wait for an unresponsive node. The daemon survives with bounded memory, other users'
+// calls proceed, and every call gets the right result when the node returns.
 func TestPendingCalls(t *testing.T) {
 	t.Parallel()
 	total := pendingCalls
@@ -147,7 +143,7 @@ func TestPendingCalls(t *testing.T) {
 	c := harness.Start(t, senders+1, harness.WithProfile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	pid, _, files := c.NodeDaemon(1)
 
-	// Another user's own calls are limited, so that others' go on.
+	// Each user's pending calls are limited, so that other users' calls can proceed.
 	alice := []string{"setpriv", "--reuid", "23401", "--regid", "23401", "--clear-groups"}
 	user, n := startFlood(c, dir, silent, alice, senders*2*userCalls)
 	other := strings.TrimSpace(c.RunLogin(2, "", "sh", "-c", "setsid sleep 4720 </dev/null >/dev/null 2>&1 & echo $!").Stdout)

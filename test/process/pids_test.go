@@ -15,7 +15,7 @@ import (
 	"ssi/test/harness"
 )
 
-// processes is the process list of the cluster as node n tells it.
+// processes returns the cluster's process list as node n reports it.
 func processes(c *harness.Cluster, n id.Node) []api.Process {
 	c.T.Helper()
 	client, err := c.Dial(c.Context(), n)
@@ -36,8 +36,7 @@ func processes(c *harness.Cluster, n id.Node) []api.Process {
 	return list
 }
 
-// TestPIDs: the processes of users have PIDs that say where they run, each at
-// most once, and every node reaches them.
+// TestPIDs: user processes have unique PIDs that identify their node, and are reachable from every node.
 func TestPIDs(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -51,8 +50,7 @@ func TestPIDs(t *testing.T) {
 	}
 	checkWindows(c, 12)
 
-	// A storm of tasks goes over the end of the window and stays inside: threads,
-	// which the kernel numbers as it does processes, and a few processes.
+	// PID allocation wraps around within the node's range. Most of the tasks are threads, which also use up PIDs.
 	storm := `import os, threading
 low, last, turns = int(os.environ["SSI_NODE"]) << 15, 0, 0
 def check(number):
@@ -89,7 +87,7 @@ print(turns)
 	}
 	list := checkWindows(c, 12)
 
-	// Each from a node that is not its own.
+	// Reach each process from another node.
 	for _, p := range list {
 		from := p.Node%3 + 1
 		if got := c.Must(from, "where_pid", fmt.Sprint(p.PID)); got != p.Node.String()+"\n" {
@@ -101,8 +99,7 @@ print(turns)
 	c.MustFail(2, 1, []string{"No such process"}, "ssi", "kill", fmt.Sprint(list[0].PID))
 }
 
-// checkWindows checks all PIDs of users' processes, and returns the sleepers, of
-// which there are so many.
+// checkWindows checks the PID ranges of all user processes and the number of sleepers, and returns the sleepers.
 func checkWindows(c *harness.Cluster, sleepers int) (list []api.Process) {
 	c.T.Helper()
 	seen := map[id.PID]id.Node{}
@@ -128,7 +125,7 @@ func checkWindows(c *harness.Cluster, sleepers int) (list []api.Process) {
 	return list
 }
 
-// TestPIDsAfterCrash: a node that starts again keeps to its window.
+// TestPIDsAfterCrash: a restarted node stays within its PID range.
 func TestPIDsAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)

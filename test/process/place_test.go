@@ -10,8 +10,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestPlace: a command on another node has its caller's PID, parent, group and
-// session, everywhere in the cluster, and nothing that serves this is seen or left.
+// TestPlace: a remote command has its caller's PID, parent, group and session on every node. Placeholder processes are
+// neither visible nor leaked.
 func TestPlace(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -25,22 +25,22 @@ func TestPlace(t *testing.T) {
 		return n
 	}
 
-	// The shell and the command say the same.
+	// The shell and the command report the same identity.
 	c.Expect(nil, `me=$$; f=$(mktemp)
 onnode 2 sh -c 'ps -o pid=,ppid=,pgid=,sid= -p $$; read x' <&- >$f &
 wait
 set -- $(cat $f); [ $1 = $! ] && [ $2 = $me ] && set -- "$@" $(ps -o pgid=,sid= -p $me) && [ "$3 $4" = "$5 $6" ] && echo same || echo "$@"`, "^same\n$")
-	// Its children see it, and it sees the processes of home.
+	// The command's children see it, and it sees the processes of its home node.
 	c.Expect(nil, `onnode 2 sh -c 'sh -c "ps -o comm= -p \$PPID"; ps -o comm= -p $PPID'`, "^sh\nsh\n$")
-	// On the own node the caller becomes the command.
+	// On the local node the caller becomes the command.
 	c.Expect(nil, `onnode 1 sh -c 'echo $$ $SSI_NODE' & wait; echo $! 1`, `^(\d+ 1)\n(\d+ 1)\n$`)
-	// Back on the node of its parent it runs all the same.
+	// A command also runs back on its parent's node.
 	c.Expect(nil, `onnode 2 onnode 1 sh -c 'echo $SSI_NODE; exit 7'; echo $?`, "^1\n7\n$")
-	// A program of its own session, and one whose parent has ended.
+	// A session leader, and an orphan.
 	c.Expect(nil, `setsid -w onnode 2 sh -c '[ $(ps -o sid= -p $$) = $$ ] && echo leader'`, "^leader\n$")
 	c.Expect(nil, `(onnode 2 sh -c 'read x; while [ $(ps -o ppid= -p $$) != 1 ]; do :; done; echo orphan' <&- & sleep 0) | cat`, "^orphan\n$")
 
-	// One entry for it on each node; killed from a third one, its parent hears of it.
+	// Each node lists the command once. If a third node kills it, its parent is notified.
 	r := c.RunLogin(1, "", "bash", "-c", `onnode 2 sleep 4761 & echo $!
 until onnode 3 ps -o args= -p $! | grep -qx "sleep 4761"; do :; done
 for n in 1 2 3; do onnode $n ps -e -o args= | grep -cx "sleep 4761"; onnode $n ps -e -o comm= | grep -c ^ssi-standin; done
@@ -49,13 +49,13 @@ onnode 3 kill $!; wait $!; echo $?`)
 		t.Errorf("%+v", r)
 	}
 
-	// Killed with -9 at home, the command is; and so when the command is.
+	// SIGKILL to the surrogate kills the command, and the reverse.
 	const killed = "^(Killed\n)?$" // a shell may say so
 	c.ExpectStatus(nil, `onnode 2 sleep 4762 & until onnode 2 pgrep -xf "sleep 4762" >/dev/null; do :; done; kill -9 $!; wait $!; echo $?`, 0, "^137\n$", killed)
 	testkit.Eventually(c.T, "it is gone", func() bool { return !strings.Contains(ps(3, "args="), "sleep 4762") })
 	c.ExpectStatus(nil, `onnode 2 sh -c 'kill -9 $$'; echo $?`, 0, "^137\n$", killed)
 
-	// Killed in the midst, the daemon's successor starts anew, with nothing left.
+	// After the node daemon is killed, commands work again and nothing is leaked.
 	c.Must(2, "sh", "-c", "kill -9 $(pgrep -P 1 -f '^ssi node')")
 	testkit.Eventually(c.T, "commands run again", func() bool {
 		return strings.TrimSpace(c.RunLogin(1, "", "sh", "-c", `onnode 2 sh -c 'ps -o comm= -p $PPID'; :`).Stdout) == "sh"

@@ -20,7 +20,7 @@ func TestProcTools(t *testing.T) {
 import os, signal, sys
 d = os.open("/proc/" + sys.argv[1], os.O_RDONLY | os.O_DIRECTORY)
 signal.pidfd_send_signal(d, signal.SIGTERM)' $!; wait $! 2>/dev/null; echo $?`, `^143\n$`},
-		// The child of what onnode starts has nothing that stands for it here.
+		// A child of a remote command has no local surrogate.
 		{"by a pidfd", `onnode 2 sh -c 'sleep 4725; exit 7' 2>/dev/null & until p=$(pgrep -xf 'sleep 4725'); do :; done; python3 -c '
 import os, select, signal, sys
 a, b = os.pidfd_open(int(sys.argv[1])), os.pidfd_open(int(sys.argv[1]))
@@ -28,7 +28,7 @@ signal.pidfd_send_signal(a, 0); signal.pidfd_send_signal(b, signal.SIGTERM)
 print(select.select([a], [], []) == ([a], [], []), a != b)
 try: signal.pidfd_send_signal(a, 0)
 except ProcessLookupError: print("ended")' $p; wait $!; echo $?`, `^True True\nended\n7\n$`},
-		// These calls have no EINTR. A timer that comes in the middle of them all the time shows who waits for the daemon.
+		// These calls never return EINTR on Linux. A fast timer exposes any call that waits for the daemon.
 		{"signals to the own node are not interrupted", `python3 -c '
 import ctypes, os, signal
 libc = ctypes.CDLL(None, use_errno=True)

@@ -13,8 +13,8 @@ import (
 	"ssi/test/harness"
 )
 
-// callers are programs that become `ARGUMENTS` on node N: NAME N ARGUMENTS. What
-// rexecve returns they print, and end with 99.
+// callers returns programs, run as NAME N ARGUMENTS, that call rexecve for ARGUMENTS on node N. If it fails, they
+// print the error and exit with 99.
 func callers(t *testing.T, dir string) map[string][]string {
 	t.Helper()
 	write := func(name, text string) string {
@@ -86,8 +86,7 @@ sys.exit(99)
 `,
 }
 
-// A process becomes a program on another node, from any language, and stays what its
-// parent knows.
+// A process in any language can execute a program on another node, and remains its parent's child.
 func TestRexecve(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
@@ -132,7 +131,7 @@ func TestRexecve(t *testing.T) {
 			if got.Stdout != "65534\n" || got.Status != 0 {
 				t.Errorf("another user: %+v", got)
 			}
-			// The PID at home is the caller's: who has it, and who is its parent.
+			// On the home node, the program keeps the caller's PID and parent.
 			got = c.RunLogin(1, "", "bash", "-c", fmt.Sprintf(`coproc %s 2 /bin/sh -c 'echo ready; read x; exit 5'; read -u ${COPROC[0]} line; echo $line
 				ps -o ppid= -p $COPROC_PID | tr -d ' '; echo $$; pid=$COPROC_PID; echo >&${COPROC[1]}; wait $pid; echo $?`, command))
 			f := strings.Fields(got.Stdout)
@@ -143,7 +142,7 @@ func TestRexecve(t *testing.T) {
 	}
 }
 
-// TestRexecveTerminal: what called rexecve is a job of its shell as before: ^C, ^Z, fg.
+// TestRexecveTerminal: a process remains a job of its shell after rexecve: ^C, ^Z and fg work.
 func TestRexecveTerminal(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
@@ -172,8 +171,8 @@ func TestRexecveTerminal(t *testing.T) {
 	s.Expect(`(?s)got line\r\n.*READY> $`)
 }
 
-// TestRexecveKilledDaemon: while the daemon of a node is killed again and again, every
-// caller there becomes the program, or is told an error, or waits.
+// TestRexecveKilledDaemon: while the daemon of a node is killed repeatedly, every caller there becomes the program, or
+// gets an error, or waits.
 func TestRexecveKilledDaemon(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
@@ -203,7 +202,7 @@ func TestRexecveKilledDaemon(t *testing.T) {
 		}
 		for end := range ends {
 			own := end == "0 done" || end == "99 Resource temporarily unavailable"
-			remote := own || strings.HasPrefix(end, "255 ") || end == "99 Host is down" // the connection was that of the daemon
+			remote := own || strings.HasPrefix(end, "255 ") || end == "99 Host is down" // the connection was lost
 			if i%2 == 0 && !own || i%2 == 1 && !remote {
 				t.Errorf("worker %d, %d times: %s", i, ends[end], end)
 			}

@@ -7,7 +7,7 @@ import (
 	"ssi/test/harness"
 )
 
-// sandbox is a Python program that confines itself as its first argument says and becomes the rest.
+// sandbox is a Python program that confines itself as its first argument says, and executes the remaining arguments.
 const sandbox = `
 import ctypes, os, struct, sys
 libc = ctypes.CDLL(None, use_errno=True)
@@ -23,14 +23,13 @@ elif sys.argv[1] == "landlock": # that scopes signals
 if bad: sys.exit(os.strerror(ctypes.get_errno()))
 os.execvp(sys.argv[2], sys.argv[2:])`
 
-// TestPrivilegesTravel: a program has on every node, however it is started there, what it would have if its caller
-// executed it; and where that cannot be, it is not started. Each row of the table in
-// internal/proc/confinement.go is here.
+// TestPrivilegesTravel: however a program is started on another node, it has the privileges that a local exec would
+// give it, or is refused. The test covers each row of the table in internal/proc/confinement.go.
 func TestPrivilegesTravel(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
 	show := []string{"sh", "-c", "setpriv --dump; grep -E '^Cap(Inh|Prm|Eff|Amb)' /proc/self/status"}
-	// Root that is not permitted to trace and can never be again has lost that from its bounding set, too (sys.Guard).
+	// A root process that has permanently lost CAP_SYS_PTRACE also loses it from its bounding set (sys.Guard).
 	guard := strings.NewReplacer("sys_ptrace,", "")
 	for _, confined := range []struct {
 		row  string
@@ -72,8 +71,8 @@ func TestPrivilegesTravel(t *testing.T) {
 	}
 }
 
-// TestScopeOfSignals: what is confined to signal its own processes only has no others on other nodes; and a tracer that
-// decides about system calls is not passed by.
+// TestScopeOfSignals: a process with a restricted signal scope cannot signal processes on other nodes, and a tracer
+// that filters system calls is not bypassed.
 func TestScopeOfSignals(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)

@@ -19,13 +19,12 @@ const (
 	// soakOperations is how many rounds of calls TestSoak does in make test; the
 	// variable SSI_SOAK of the environment gives another number.
 	soakOperations = 500
-	// soakKills is how many times a role of each node is killed: PID 1 waits longer
-	// and longer before it starts one that ends again and again, and a node whose
-	// daemon is not back within the lease leaves the cluster.
+	// soakKills is how often a daemon of each node is killed. It is small because PID 1 restarts daemons with backoff,
+	// and a node leaves the cluster if its daemon is not back within the lease.
 	soakKills = 2
 )
 
-// left is the files below /run/ssi of a node.
+// left lists the files below /run/ssi on a node.
 func left(c *harness.Cluster, n id.Node) []string {
 	c.T.Helper()
 	return strings.Fields(c.Must(n, "sh", "-c", "find /run/ssi | sort"))
@@ -39,8 +38,8 @@ func soak(c *harness.Cluster, program, pid string, operations int) {
 	}
 }
 
-// TestSoak: thousands of calls and reads across nodes leave nothing behind, in no role
-// and no directory, also when the roles are killed meanwhile.
+// TestSoak: thousands of calls and reads across nodes leak nothing in any daemon or directory, even if daemons are
+// killed meanwhile.
 func TestSoak(t *testing.T) {
 	operations := soakOperations
 	if s := os.Getenv("SSI_SOAK"); s != "" {

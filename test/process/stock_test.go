@@ -55,7 +55,7 @@ func TestStockTools(t *testing.T) {
 		{"python3 -c 'import os; print(os.getpgid(PID) == PID, os.getsid(PID) == PID)'", `^True True\n$`},
 		{"strace -f -e trace=kill sh -c 'kill -0 PID' 2>&1", `kill\(PID, 0\) += 0`},
 
-		// A nested PID namespace is its own world, and what changes users goes on working.
+		// A nested PID namespace is isolated, and programs that change user keep working.
 		{"unshare -Upf --mount-proc sh -c 'kill -0 1 && echo $(ps -e -o pid=)'", `^1 \d+( \d+)?\n$`},
 		{"su -s /bin/sh -c 'id -u' nobody; sudo -n id -u", `^65534\n0\n$`},
 
@@ -70,7 +70,7 @@ func TestStockTools(t *testing.T) {
 		status         int
 		stdout, stderr string
 	}{
-		// A tracer that is pinned cannot go to the process.
+		// A pinned tracer cannot migrate to its tracee.
 		{"trap '' 16; strace -p PID", 1, `^$`, `attach: ptrace\(PTRACE_SEIZE, PID\): Operation not permitted`},
 		{"trap '' 16; gdb -p PID -batch 2>&1 | grep -i ptrace", 0, `ptrace: Operation not permitted`, `^$`},
 		{"localview pgrep -xf 'sleep 4711'", 1, `^$`, `^$`},
@@ -101,8 +101,8 @@ func TestStockTools(t *testing.T) {
 	c.Expect(nil, named("pkill -xf 'sleep 4711'; while kill -0 PID 2>/dev/null; do :; done; while [ -e /proc/PID ]; do :; done"), `^$`)
 }
 
-// TestNodeGoesDark: with a node its processes leave /proc of the others, and a
-// signal to one of them says that there is none.
+// TestNodeGoesDark: when a node dies, its processes disappear from /proc on the others, and signals to them fail with
+// ESRCH.
 func TestNodeGoesDark(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -112,7 +112,7 @@ func TestNodeGoesDark(t *testing.T) {
 		pid = strings.TrimSpace(c.RunLogin(1, "", "pgrep", "-xf", "sleep 4712").Stdout)
 		return pid != ""
 	})
-	// A pidfd that is polled, and a command whose caller waits, tell of the end.
+	// Both a polled pidfd and a waiting caller detect the exit.
 	c.RunLogin(1, "", "sh", "-c", `setsid python3 -c '
 import os, select, sys
 fd = os.pidfd_open(int(sys.argv[1]))
@@ -135,8 +135,8 @@ setsid sh -c 'onnode 2 sleep 4713; echo $? >/run/status.new; mv /run/status.new 
 	})
 }
 
-// TestMountRoleKilled: the server of the clusterwide /proc is killed while programs read it: none sees
-// an error, and what is remote stays.
+// TestMountRoleKilled: the server of the clusterwide /proc is killed while programs read it. None sees an error, and
+// remote processes stay visible.
 func TestMountRoleKilled(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)

@@ -25,7 +25,7 @@ type storm struct {
 
 const sendsEach = 2500
 
-// startStorm has the senders pause so many microseconds after each signal.
+// startStorm starts a storm whose senders pause for the given microseconds after each signal.
 func startStorm(c *harness.Cluster, dir string, at id.Node, senders, pause int) *storm {
 	c.T.Helper()
 	s := &storm{Cluster: c, at: at, senders: senders}
@@ -59,7 +59,7 @@ func (s *storm) sending() bool {
 	return strings.TrimSpace(out) != fmt.Sprint(s.senders)
 }
 
-// results reads what the senders were told, by value.
+// results returns the result of each send, by signal value.
 func (s *storm) results() map[int]syscall.Errno {
 	s.T.Helper()
 	told := map[int]syscall.Errno{}
@@ -102,8 +102,8 @@ func buildStorm(t *testing.T) string {
 	return dir
 }
 
-// account checks that each signal that was sent came once, and one whose sender was
-// told an error did not come; it returns how many came of how many.
+// account checks that each successful signal arrived once and that no failed signal arrived. It returns the number
+// delivered and the total.
 func (s *storm) account() (sent, all int) {
 	s.T.Helper()
 	told, came := s.results(), s.counts()
@@ -126,9 +126,8 @@ func (s *storm) account() (sent, all int) {
 	return sent, len(told)
 }
 
-// TestSignalStorm: while the daemons of both nodes are killed again and again,
-// every signal that was sent to a process of another node is delivered once, or
-// its sender was told an error.
+// TestSignalStorm: while the daemons of both nodes are killed repeatedly, every signal that was sent to a process of
+// another node is delivered once, or its sender got an error.
 func TestSignalStorm(t *testing.T) {
 	t.Parallel()
 	dir := buildStorm(t)

@@ -15,10 +15,10 @@ import (
 	"ssi/test/harness"
 )
 
-// A suite is a set of named programs of others, and a script that runs those
-// which its arguments name and prints a line "NAME OUTCOME" for each.
+// A suite is a set of third-party programs, and a script that runs those named by its arguments and prints "NAME
+// OUTCOME" for each.
 type suite struct {
-	script string // of sh
+	script string // run by sh
 	names  []string
 	rounds int // how often what differs is compared again, because some programs race with themselves
 }
@@ -84,8 +84,8 @@ func (s suite) compare(c *harness.Cluster) {
 	c.T.Logf("%d programs by outcome: %v", len(want), tally)
 }
 
-// stressScript runs stressors that are given as NAME:OPERATIONS, at most as long
-// as no machine needs, and tells the status and what it has to say, without PIDs.
+// stressScript runs stressors given as NAME:OPERATIONS with a generous timeout, and prints their exit status and
+// messages without PIDs.
 const stressScript = `cd /tmp; for x; do
 	out=$(timeout -k 5 60 stress-ng --temp-path /tmp --verify --timeout 50s --${x%:*} 1 --${x%:*}-ops ${x#*:} 2>&1 </dev/null)
 	echo "$x $? $(echo "$out" | sed -nE 's/\[[0-9]+\] //; /dispatching hogs|defaulting to|setting to|run completed in/d; s/^stress-ng: //p' | tr '\n' ' ')"
@@ -104,20 +104,18 @@ func TestStressNG(t *testing.T) {
 		sem-sysv:500 shm-sysv:2`)
 	suite{script: stressScript, names: stressors, rounds: 1}.compare(c)
 
-	// As a user who may less, those that act differently.
+	// Repeat the stressors that behave differently for an unprivileged user.
 	user := `exec setpriv --reuid 65534 --regid 65534 --clear-groups sh -c '` + strings.ReplaceAll(stressScript, "'", `'\''`) + `' suite "$@"`
 	suite{script: user, names: strings.Fields("kill:50 sigq:50 fork:20 spawn:5 get:5 procfs:1 pidfd:50 ptrace:50 nice:1 rlimit:10 cap:20"), rounds: 1}.compare(c)
 }
 
-// interfaces are those of the Open POSIX Test Suite that are about processes. Left
-// out is what keeps all processors busy at a real-time priority, as parts of
-// sched_setparam do: a node whose daemon gets no processor leaves the cluster.
+// interfaces are the process-related interfaces of the Open POSIX Test Suite. Cases that occupy all CPUs at real-time
+// priority, like some of sched_setparam, are omitted: a node whose daemon is CPU-starved leaves the cluster.
 const interfaces = `kill killpg raise sigqueue sigwait sigwaitinfo sigtimedwait sigsuspend sigpending pthread_kill
 	sched_get_priority_max sched_get_priority_min sched_getparam sched_getscheduler sched_rr_get_interval sched_setparam
 	sched_setscheduler fork getpid pthread_setschedparam pthread_getschedparam pthread_setschedprio pthread_getcpuclockid`
 
-// leftOut are the programs that are left out: those, and fork 11-1, which hangs on
-// every Linux.
+// leftOut lists the omitted programs: the real-time cases, and fork 11-1, which hangs on every Linux.
 const leftOut = `sched_setparam.2-1 sched_setparam.2-2 sched_setparam.9-1 sched_setparam.10-1 sched_setscheduler.1-1
 	sched_setscheduler.16-1 sched_setscheduler.17-1 sched_setscheduler.17-2 sched_setscheduler.17-3 sched_setscheduler.17-4
 	sched_setscheduler.17-5 sched_setscheduler.17-6 sched_setscheduler.17-7 fork.11-1`

@@ -12,7 +12,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestTerminal sits at a shell on node 1 and uses node 2 as if it were here.
+// TestTerminal runs commands on node 2 from an interactive shell on node 1.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
@@ -65,7 +65,7 @@ func TestTerminal(t *testing.T) {
 	s.Command("kill %1")
 	c.WaitProcesses(2, "sleep 1000", 0)
 
-	// The size of the window follows.
+	// Window size changes are forwarded.
 	s.Command("wait")
 	s.Type(`onnode 2 python3 -c 'import os, signal as s; w = [s.SIGWINCH]; s.pthread_sigmask(s.SIG_BLOCK, w); print("ready", flush=True); s.sigwait(w); print(*os.get_terminal_size())'` + "\n")
 	s.Expect(`\nready\r\n`)
@@ -105,7 +105,7 @@ func TestTerminal(t *testing.T) {
 	if got := s.Command("echo through | onnode 2 cat | tr a-z A-Z"); got != "THROUGH\n" {
 		t.Errorf("in a pipe: %q", got)
 	}
-	// The terminal is there also for who writes into a pipe, and a password is not shown.
+	// A command that writes to a pipe still has the terminal, and a password is not echoed.
 	s.Type(`onnode 2 sh -c 'stty -echo </dev/tty; printf Password: >/dev/tty; read p </dev/tty; stty echo </dev/tty; echo "got $p"' | tr a-z A-Z` + "\n")
 	s.Expect(`Password:$`)
 	s.Type("hidden\n")
@@ -135,8 +135,8 @@ func TestHangUp(t *testing.T) {
 	}
 }
 
-// TestHangUpFurther: a command whose caller is lost was itself the caller of another one. What that started ends too,
-// also without a terminal.
+// TestHangUpFurther: when a caller is lost, nested remote commands and their children also end, even without a
+// terminal.
 func TestHangUpFurther(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
