@@ -2,7 +2,7 @@ package services_test
 
 import "ssi/test/harness"
 
-// firewalls checks, for TestServices, that those which drop everything cut no node off, and keep all others out.
+// firewalls checks, for TestServices, that drop-all firewalls still pass cluster traffic and block everything else.
 func firewalls(c *harness.Cluster) {
 	c.T.Helper()
 	c.Must(1, "ip", "address", "add", "10.85.0.201/32", "dev", "lo")

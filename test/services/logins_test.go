@@ -2,10 +2,10 @@ package services_test
 
 import "ssi/test/harness"
 
-// peopleAmongServices checks, for TestServices, that people and services are one system.
+// peopleAmongServices checks, for TestServices, that login sessions and services form one system.
 func peopleAmongServices(c *harness.Cluster) {
 	c.T.Helper()
-	// A process has one number, on all nodes, and all have the same mounts.
+	// A process has the same PID on all nodes, and all have the same mounts.
 	c.Expect(nil, `pid=$(cat /run/crond.pid); main=$(onnode 2 systemctl show -P MainPID cron)
 echo $pid $main; [ $pid = $main ] && onnode 3 ps -o comm= $pid`, `^\d+ \d+\ncron\n$`)
 	c.Expect(nil, "mount -t tmpfs later /mnt && ssi services findmnt -no SOURCE /mnt", `^later\n$`)
@@ -26,12 +26,12 @@ sed 's/^/command="far" /' limited.pub >authorized_keys; cat id.pub >>authorized_
 	c.Expect(nil, "echo '@reboot ann far >/tmp/far' >/etc/cron.d/far; rm /run/crond.reboot; systemctl restart cron", "^$")
 	c.WaitMatch(1, "cat /tmp/far", `^3\n$`)
 	c.Expect(nil, "systemd-run -q --wait --pipe far", `^none\n$`)
-	// What is confined stays so.
+	// A confined process stays confined.
 	c.ExpectStatus(nil, "systemd-run -q --collect --wait --pipe -p SystemCallArchitectures=native /sbin/ssi onnode 2 true",
 		255, "^$", "a seccomp filter of its own")
 	c.Expect(nil, "systemd-run -q --wait --pipe -p ProtectSystem=yes su -c 'PAM_TYPE=open_session /sbin/ssi pam; far'", `^none\n$`)
 
-	// Users hear the truth about services elsewhere, and gain no right by it.
+	// Users see the true state of services on other nodes, and gain no privileges.
 	c.Expect(nil, ssh+`id node2 "sh -lc 'systemctl is-active cron; systemctl stop cron; systemctl list-units cron.service'" 2>&1`,
 		`(?s)^active\n.*Access denied.*running .*\(node 1\)`)
 }

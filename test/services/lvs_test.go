@@ -22,8 +22,8 @@ import (
 
 const labVIP = "10.85.0.250"
 
-// startVirtual makes a lab of three nodes with a machine outside, which has the addresses 10.85.0.200 and .251.
-// It tells where the nodes have testdata/answer.c.
+// startVirtual starts a three-node lab and an external client with the addresses 10.85.0.200 and .251. It also returns
+// the path of the compiled testdata/answer.c on the nodes.
 func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *harness.Cluster, o *outsider, answer string) {
 	t.Helper()
 	answer = filepath.Join(testkit.Dir(t), "answer")
@@ -68,8 +68,8 @@ func accepts(c *harness.Cluster, n id.Node, want bool) {
 	})
 }
 
-// TestDirectorFails: another node directs when the director is cut off, stopped or switched off, and the former one is
-// not heard after that, though a client can reach it.
+// TestDirectorFails: another node takes over when the director is cut off, stopped or powered off. The former director
+// then stays silent, even if a client can reach it.
 func TestDirectorFails(t *testing.T) {
 	t.Parallel()
 	c, o, answer := startVirtual(t)
@@ -81,7 +81,7 @@ func TestDirectorFails(t *testing.T) {
 	}
 	o.reach("tcp", 7000, letters(harness.FirstNodes(3)...)...)
 
-	// fail does something to the director, and tells who that was.
+	// fail injects a fault into the director, and returns that node and the others.
 	fail := func(how string, do func(id.Node, []id.Node)) (id.Node, []id.Node) {
 		old, _ := heard.after(t, 0)
 		others := slices.DeleteFunc(harness.FirstNodes(3), func(n id.Node) bool { return n == old })
@@ -113,8 +113,9 @@ func TestDirectorFails(t *testing.T) {
 	fail("off", func(n id.Node, _ []id.Node) { testkit.Must(t, c.Crash(c.Context(), n)) })
 }
 
-// TestVirtualAddress: addresses that are in use are named and left alone, while another one is served by all nodes,
-// also by programs that move; only who may directs; without the table nothing is left.
+// TestVirtualAddress: addresses that are already in use are reported and not claimed. A free address is served by all
+// nodes, including migrating programs. Only permitted nodes become director. Removing the [cvip] table leaves nothing
+// behind.
 func TestVirtualAddress(t *testing.T) {
 	t.Parallel()
 	c, o, answer := startVirtual(t, harness.WithProfile("wan"))
@@ -133,7 +134,7 @@ func TestVirtualAddress(t *testing.T) {
 	o.reach("udp", 7000, all...)
 	o.drains(conns["1"], 7000)
 
-	for _, move := range [][2]id.Node{{1, 2}, {2, 3}, {1, 3}, {1, 1}} { // whose server, and where to
+	for _, move := range [][2]id.Node{{1, 2}, {2, 3}, {1, 3}, {1, 1}} { // the server's home node, and the target
 		c.WaitMatch(1, fmt.Sprintf("migrate %d %s && where_pid %[2]s", move[1], pids[move[0]]), fmt.Sprintf(`(?m)^%d$`, move[1]))
 		o.works(fmt.Sprint("after the move ", move), conns, all...)
 		o.reach("tcp", 7000, all...)

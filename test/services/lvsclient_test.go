@@ -21,7 +21,7 @@ import (
 	"ssi/internal/vm"
 )
 
-// outsider is a machine that is no node: a client of testdata/answer.c. Its interface is eth0.
+// outsider is a client of testdata/answer.c outside the cluster. Its interface is eth0.
 type outsider struct {
 	*vm.Netns
 	t    *testing.T
@@ -29,7 +29,7 @@ type outsider struct {
 	from net.IP // nil: its usual address
 }
 
-// dial connects to a host and port, and tells the letter of the server; "" if there is none.
+// dial connects to a host and port, and returns the server's letter, or "" if no server answers.
 func (o *outsider) dial(network, host string, port int) (conn net.Conn, letter string) {
 	d := net.Dialer{Timeout: 2 * time.Second}
 	if o.from != nil {
@@ -49,7 +49,7 @@ func (o *outsider) dial(network, host string, port int) (conn net.Conn, letter s
 	return conn, letter
 }
 
-// order has a server do something, and tells its letter.
+// order sends a command to a server and returns the server's letter.
 func order(conn net.Conn, what string, patience time.Duration) (string, error) {
 	_ = conn.SetDeadline(time.Now().Add(patience))
 	if _, err := io.WriteString(conn, what); err != nil {
@@ -64,7 +64,7 @@ func order(conn net.Conn, what string, patience time.Duration) (string, error) {
 func (o *outsider) reach(network string, port int, letters ...string) map[string]net.Conn {
 	o.t.Helper()
 	conns := map[string]net.Conn{}
-	var others []net.Conn // they stay, so that their servers are not the least busy ones
+	var others []net.Conn // kept open, so that their servers are not the least busy
 	ctx, cancel := context.WithTimeout(o.t.Context(), testkit.Patience)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 500*time.Millisecond) {
@@ -85,7 +85,7 @@ func (o *outsider) reach(network string, port int, letters ...string) map[string
 	return nil
 }
 
-// works checks that the connections to these servers still do.
+// works checks that the connections to these servers still work.
 func (o *outsider) works(when string, conns map[string]net.Conn, letters ...string) {
 	o.t.Helper()
 	for _, want := range letters {
@@ -95,7 +95,7 @@ func (o *outsider) works(when string, conns map[string]net.Conn, letters ...stri
 	}
 }
 
-// drains checks that a server is one as long as it listens, and keeps its connections after that.
+// drains checks that a server is a backend only while it listens, and keeps its connections afterwards.
 func (o *outsider) drains(conn net.Conn, port int) {
 	o.t.Helper()
 	letter, err := order(conn, "l", testkit.Patience)
@@ -109,14 +109,14 @@ func (o *outsider) drains(conn net.Conn, port int) {
 	o.works("after its listener was closed", second, letter)
 }
 
-// voices has who spoke for an address by ARP, in order, each once until another one spoke.
+// voices records the nodes that announced an address by ARP, in order and without consecutive repeats.
 type voices struct {
 	mu    sync.Mutex
 	nodes []id.Node // by the last byte of the hardware address
-	since time.Time // of the last one
+	since time.Time // when the last node began
 }
 
-// listen hears who speaks for an address, and asks for it every so often unless that is 0, until the test ends.
+// listen records ARP announcements of addr until the test ends. Unless every is 0, it sends requests at that interval.
 func (o *outsider) listen(addr string, every time.Duration) *voices {
 	o.t.Helper()
 	var conn *packet.Conn
@@ -154,7 +154,7 @@ func (o *outsider) listen(addr string, every time.Duration) *voices {
 	return v
 }
 
-// after waits until another node than old has spoken last, and tells since when.
+// after waits until the latest announcement is from a node other than old, and returns that node and when it began.
 func (v *voices) after(t *testing.T, old id.Node) (n id.Node, since time.Time) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)

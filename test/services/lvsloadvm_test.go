@@ -15,7 +15,7 @@ import (
 	"ssi/internal/vmtest"
 )
 
-// hammer starts a client outside. Its result interrupts that, and tells what it has said and whether it had ended.
+// hammer starts an external client. stop interrupts it, and returns its output and whether it had already exited.
 func (o *outsider) hammer(args ...string) (stop func() (said string, ended bool)) {
 	o.t.Helper()
 	var out bytes.Buffer
@@ -45,7 +45,7 @@ func TestMachinesLVSLoad(t *testing.T) {
 	if _, err := exec.LookPath("wrk"); err != nil {
 		t.Skip("skipped: needs the package wrk")
 	}
-	const some = 200 // requests; the director tells of a connection with every 50th packet
+	const some = 200 // requests; the director syncs a connection every 50 packets
 	s := newVirtualSite(t, "nginx-light", "redis-server", "redis-tools")
 	o := s.client
 	director, _ := s.heard.after(t, 0)
@@ -62,8 +62,8 @@ func TestMachinesLVSLoad(t *testing.T) {
 		addrs[n] = regexp.MustCompile(`(10\.55\.0\.\d+)/24`).FindStringSubmatch(s.Must(s.First, fmt.Sprintf("ssi onnode %d ip -o address", n)))[1]
 	}
 	s.WaitOutput(s.First, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=4")
-	// served is how many requests the web server and the database of a node have had. The first of a connection does
-	// not count, and so none of those that ask here.
+	// served returns the request counts of a node's web server and database. The first request of a connection is not
+	// counted, which excludes these queries.
 	served := func(n id.Node) (counts [2]int) {
 		for i, ask := range []string{"curl -sm 60 --noproxy '*' http://$0/ | awk 'NR == 3 { print $3 - $1 }'", "timeout 60 redis-cli -h $0 get counter:__rand_int__"} {
 			var out []byte
@@ -71,11 +71,11 @@ func TestMachinesLVSLoad(t *testing.T) {
 				out, err = exec.CommandContext(t.Context(), "sh", "-c", ask, addrs[n]).Output()
 				return err
 			}))
-			counts[i], _ = strconv.Atoi(strings.TrimSpace(string(out))) // else none
+			counts[i], _ = strconv.Atoi(strings.TrimSpace(string(out))) // 0 on error
 		}
 		return counts
 	}
-	// busy waits until each server has had some more.
+	// busy waits until each server has handled more requests.
 	busy := func(when string) {
 		t.Helper()
 		for _, n := range servers {

@@ -15,7 +15,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// keepalived is a script that starts it on a node with its usual times, for the server of node 1.
+// keepalived is a script that starts keepalived on a node with default timing, for the server on node 1.
 const keepalived = `#!/bin/sh -e
 link=$(ip -o address show scope global to 10.55.0.0/24 | awk '{print $2; exit}')
 cat >/run/keepalived.conf <<END
@@ -50,8 +50,8 @@ func TestListenTimes(t *testing.T) {
 	t.Logf("listen() until a connection is served, 21 times: %v", o.listens(o.reach("tcp", 7000, "1")["1"], 7000, 21))
 }
 
-// TestLVSTimes measures what direct routing costs, and the gap of a connection whose director loses its power, beside
-// keepalived on the same machines.
+// TestLVSTimes measures what direct routing costs, and the gap of a connection whose director loses its power,
+// compared with keepalived on the same machines.
 func TestLVSTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -99,8 +99,8 @@ func TestLVSTimes(t *testing.T) {
 	s.gap("keepalived", o.reach("tcp", 7000, "1")["1"], heard, 3)
 }
 
-// listens is how long it takes so many times from an order to listen until the server answers there, the least first.
-// The client tries every 5 ms, and does not wait for the try before: a director refuses a few, and then is silent.
+// listens returns sorted samples of the time from a listen command until the server answers on that port. The client
+// tries every 5 ms without waiting for earlier attempts, because a director refuses a few and then drops the rest.
 func (o *outsider) listens(conn net.Conn, port, times int) (took []time.Duration) {
 	for range times {
 		began := time.Now()
@@ -130,7 +130,7 @@ func (o *outsider) listens(conn net.Conn, port, times int) (took []time.Duration
 	return took
 }
 
-// carry is how long 32 MB take, "up" to a server or down from it.
+// carry returns the time to upload 32 MB to a server (way is "up") or to download it.
 func carry(t *testing.T, conn net.Conn, way string) time.Duration {
 	t.Helper()
 	began, megabyte := time.Now(), make([]byte, 1<<20)
@@ -146,7 +146,7 @@ func carry(t *testing.T, conn net.Conn, way string) time.Duration {
 	return time.Since(began).Round(time.Millisecond)
 }
 
-// gap cuts the power of a director. The client asks when it hears of the next one: before, TCP would back off.
+// gap cuts a director's power. The client sends only after the next director announces itself, to avoid TCP backoff.
 func (s *virtualSite) gap(who string, conn net.Conn, heard *voices, director id.Node) {
 	s.synced(5-director, conn)
 	cut := time.Now()

@@ -20,7 +20,7 @@ import (
 
 const machinesVIP = "10.55.0.50"
 
-// virtualSite is three machines with a server each, of which the two without a disk may direct, and a client.
+// virtualSite is a client and three machines with a server each. The two diskless machines may be director.
 type virtualSite struct {
 	*harness.Machines
 	client *outsider
@@ -58,7 +58,7 @@ func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 	return s
 }
 
-// cvip gives the first machine the virtual address, these settings, and a daemon that has read them.
+// cvip configures the virtual address and these settings on the first machine, and restarts its daemon.
 func (s *virtualSite) cvip(lines ...string) {
 	s.Must(s.First, fmt.Sprintf(`sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '%%s\n' "[cvip]" 'address = ["%s"]' '%s' >>/etc/ssi/ssi.toml`,
 		machinesVIP, strings.Join(lines, "' '")))
@@ -70,18 +70,18 @@ func (s *virtualSite) serve(n id.Node, port int) {
 	s.pids[n] = regexp.MustCompile(`pid=(\d+)`).FindStringSubmatch(out)[1]
 }
 
-// synced waits until a node has heard of a connection.
+// synced waits until a connection's state has been synced to node n.
 func (s *virtualSite) synced(n id.Node, conn net.Conn) {
 	s.T.Helper()
-	for range 50 { // the director tells of it with every 50th packet
+	for range 50 { // the director syncs a connection every 50 packets
 		_, err := order(conn, "?", testkit.Patience)
 		testkit.Must(s.T, err)
 	}
 	s.WaitOutput(s.First, fmt.Sprintf("ssi onnode %d grep ' %04X ' /proc/net/ip_vs_conn", n, conn.LocalAddr().(*net.TCPAddr).Port), "ESTABLISHED")
 }
 
-// TestMachinesLVS: the kernel directs. Connections outlive moves of their servers and the director's power; then they are
-// masqueraded.
+// TestMachinesLVS: with IPVS, connections survive server migrations and a power cut of the director. The test then
+// checks masquerading.
 func TestMachinesLVS(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -115,7 +115,7 @@ func TestMachinesLVS(t *testing.T) {
 		t.Errorf("these spoke for the address: %v", heard)
 	}
 
-	// The client is in another network now, to which only the director has a way.
+	// The client is now in another network, to which only the director has a route.
 	o.from = net.IP{192, 0, 2, 9}
 	testkit.Must(t, o.Do(func() error {
 		link, err := netlink.LinkByName("eth0")

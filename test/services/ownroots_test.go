@@ -9,8 +9,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestServicesOfOwnRoots: machines that were installed one by one run their services each for itself, but for those that
-// have a place: these run on one of the machines that have them.
+// TestServicesOfOwnRoots: separately installed machines each run their own services. A service with a placement runs
+// on just one of the machines that have it.
 func TestServicesOfOwnRoots(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.Apart = true })
@@ -31,7 +31,7 @@ func TestServicesOfOwnRoots(t *testing.T) {
 	c.WaitSystemd(3)
 	c.WaitMatch(1, crons, `^[13]\n$`)
 
-	// A program is a service of all nodes, too. What the files of one node say differently is told.
+	// `ssi service run` also creates a clusterwide service. Conflicting placements in a node's files are reported.
 	const runs = `onall --no-prefix sh -c 'ssi services pgrep -f "sleep 9876[5]" >/dev/null && clusternode_num; true'`
 	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^(Still running.*\n|Starting on.*\n|Waiting for.*\n)?probe runs on node 2.\n$`, "")
 	c.WaitMatch(1, runs, `^2\n$`)
@@ -42,7 +42,7 @@ func TestServicesOfOwnRoots(t *testing.T) {
 	c.Expect(nil, `ssi service rm probe`, `^probe is removed`)
 	c.WaitMatch(1, runs, `^$`)
 
-	// A machine that starts without a majority runs its own services, and none that has a place.
+	// A machine that starts without a quorum runs its own services, but none with a placement.
 	for _, n := range harness.FirstNodes(3) {
 		testkit.Must(t, c.Crash(c.Context(), n))
 	}

@@ -29,13 +29,13 @@ status=$?
 kill -9 $init
 exit $status`
 
-// TestPackages: packages with services are installed, restarted, upgraded and removed on a node. What runs and listens
-// then is what does so under Debian's own init.
+// TestPackages: packages with services are installed, restarted, upgraded and removed on a node. The running services
+// and listeners must match those under Debian's own init.
 func TestPackages(t *testing.T) {
 	if os.Getenv("SSI_TEST_PACKAGES") == "" {
 		t.Skip("skipped: it takes ten minutes; `make test-packages` runs it")
 	}
-	groups := strings.ReplaceAll(groupsToTest(), " chrony", "") // the clock is that of this computer
+	groups := strings.ReplaceAll(groupsToTest(), " chrony", "") // a lab shares the host's clock
 	prepare := func(root string) {
 		testkit.Must(t, vmtest.Fetch(t.Context(), root, strings.Split(strings.TrimSpace(groups), "\n")...))
 		for name, text := range packageFiles(t, groups) {
@@ -55,7 +55,7 @@ func TestPackages(t *testing.T) {
 	}
 }
 
-// packagesOn runs packages.sh on node 1 of a lab and returns what it says.
+// packagesOn runs packages.sh on node 1 of a lab and returns its output.
 func packagesOn(t *testing.T, run func(context.Context, id.Node, ...string) ([]byte, int, error), argv ...string) []string {
 	out, _, err := run(t.Context(), 1, argv...)
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")

@@ -29,7 +29,7 @@ collectd-core munin-node lldpd avahi-daemon
 dnsmasq openvpn icecast2 uptimed
 `
 
-// groupsToTest is all of them, or the one that the environment names.
+// groupsToTest returns all package groups, or the one that the environment selects.
 func groupsToTest() string {
 	if only := os.Getenv("SSI_TEST_PACKAGES"); only != "1" {
 		return only + "\n"
@@ -50,8 +50,8 @@ func packageFiles(t *testing.T, groups string) map[string]string {
 
 const packagesTime = 2 * time.Hour
 
-// TestMachinesPackages: packages with services are installed, restarted, upgraded and removed on a machine whose init is
-// ssi. What runs and listens then is what does so on the same machine under Debian's own init.
+// TestMachinesPackages: is like TestPackages, on a machine whose init is ssi. It compares with the same machine under
+// Debian's own init.
 func TestMachinesPackages(t *testing.T) {
 	if os.Getenv("SSI_TEST_PACKAGES") == "" {
 		t.Skip("skipped: it takes 90 minutes; `make test-packages-vm` runs it")
@@ -66,9 +66,11 @@ func TestMachinesPackages(t *testing.T) {
 	})
 	m.First = m.StartInstalled("first", 1, own, big)
 	m.ExpectLine(plain, "readlink /proc/1/exe", "/usr/lib/systemd/systemd")
-	m.Must(plain, "dev=$(ls /sys/class/net | grep ^e); ip link set $dev up && ip address add 10.55.0.2/24 brd + dev $dev") // as the other has one
+	// the ssi machine has an address too
+	m.Must(plain, "dev=$(ls /sys/class/net | grep ^e); ip link set $dev up && ip address add 10.55.0.2/24 brd + dev $dev")
 	m.WaitOutput(m.First, "ssi services systemctl is-active ssh", "active")
-	m.Must(m.First, `sed -i 's/^enable = true/enable = false/' /etc/ssi/ssi.toml && pkill -xf 'ssi node'`) // the port of TFTP is a package's
+	// a package needs the TFTP port
+	m.Must(m.First, `sed -i 's/^enable = true/enable = false/' /etc/ssi/ssi.toml && pkill -xf 'ssi node'`)
 	m.InitCluster()
 	m.First.Type("exit") // the next login is in the process space
 	m.LogIn(m.First)

@@ -36,12 +36,12 @@ func served(c *harness.Cluster, port, nodes string) {
 	c.WaitMatch(1, fmt.Sprintf(`echo $(ssi port ls %s | awk 'NF == 9 && /^[0-9]/ {print $2}')`, port), "^"+nodes+"\n$")
 }
 
-// TestPorts: what listens on a registered port of any node serves the virtual address.
+// TestPorts: a listener on a registered port of any node becomes a backend of the virtual address.
 func TestPorts(t *testing.T) {
 	t.Parallel()
 	c := startPorts(t)
 	c.Must(1, "sh", "-c", "ln -s $(which redis-check-rdb) /srv/redis-server")
-	redis := func(n id.Node, bind string) { // it has the number of its node as its limit of memory
+	redis := func(n id.Node, bind string) { // its memory limit identifies its node
 		background(c, n, "redis", "/srv/redis-server", "--save", "", "--protected-mode", "no", "--dir", "/srv", "--bind", bind, "--maxmemory", n.String())
 	}
 	const answering = `echo $(for i in $(seq 12); do timeout 5 redis-cli -h ` + labVIP + ` config get maxmemory 2>&1 | tail -1; done | sort -u)`
@@ -55,12 +55,12 @@ func TestPorts(t *testing.T) {
 	served(c, "6379", "1 2")
 	c.WaitMatch(3, answering, "^1 2\n$")
 	c.WaitMatch(2, "ssi port ls 6379", `(?m)^6379/tcp +1 +\* +\d+ +0 +[1-9].*\n6379/tcp +2 +\* +\d+ +0 +[1-9]`)
-	c.WaitMatch(2, "ssi port ls 6379", `\* +10 `) // the share of the least loaded
+	c.WaitMatch(2, "ssi port ls 6379", `\* +10 `) // the weight of the least loaded node
 	c.WaitMatch(1, events, "^[1-9]")
 	c.Expect(nil, "ssi port add 6379 --node 1 --weight 0", "^$")
 	c.WaitMatch(3, answering, "^2\n$")
 
-	// It has moved: the port is still that of node 2, and takes the check.
+	// After the migration the port still belongs to node 2, and passes the health check.
 	c.Expect(nil, "migrate 3 $(onnode 2 cat /tmp/redis.pid)", "has moved")
 	c.WaitMatch(1, answering, "^2\n$")
 	served(c, "6379", "1 2")
@@ -93,7 +93,7 @@ func TestPorts(t *testing.T) {
 	c.WaitMatch(1, events, "^0\n$")
 }
 
-// TestServicePorts: a service that has a place serves the virtual address by itself, wherever it runs.
+// TestServicePorts: a service with a placement automatically serves the virtual address, wherever it runs.
 func TestServicePorts(t *testing.T) {
 	t.Parallel()
 	const listens = "[Service]\nExecStart=/srv/answer %d w\nType=forking\n[Install]\nWantedBy=multi-user.target\n"
@@ -120,7 +120,7 @@ func TestServicePorts(t *testing.T) {
 	c.WaitMatch(1, registered, "^7000/tcp all -\n$")
 }
 
-// manyPorts registers thousands, and has a program on node 2 listen on them.
+// manyPorts registers thousands of ports, and has a program on node 2 listen on them.
 func manyPorts(c *harness.Cluster) {
 	c.T.Helper()
 	c.ExpectStatus(nil, "ssi port add $(seq 10001 2 29999)", 1, "^$", "the limit is 10000\n$")

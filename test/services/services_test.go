@@ -34,7 +34,7 @@ func TestServices(t *testing.T) {
 	c.WaitOutput(1, `ssi services pgrep -F /run/crond.pid -lx cron`, "cron")
 	c.Expect(nil, `ssi services pgrep -cx cron`, `^1\n$`)
 
-	// What a package brings on one node starts at once on the node where it belongs, as it is now, and with its logs.
+	// A service installed from one node starts at once on its assigned node, in the current version and with its logs.
 	for _, version := range []string{"one", "two"} {
 		c.Expect(nil, `onnode 2 sh -c 'mkdir -p /var/log/old && printf "#!/bin/sh\necho \$V >/var/log/old/log\n" >/etc/init.d/old &&
 chmod +x /etc/init.d/old && mkdir -p /etc/systemd/system/old.service.d &&
@@ -42,14 +42,14 @@ printf "[Service]\nEnvironment=V=`+version+`\n" >/etc/systemd/system/old.service
 systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/var/log/old/log`, `^/cluster/node1/var/log/old/log:`+version+`\n$`)
 	}
 
-	// What else a script of /etc/init.d can do, it does there, too.
+	// Other actions of an /etc/init.d script also run on that node.
 	c.Expect(nil, `printf '#!/bin/sh\n. /lib/lsb/init-functions\necho $2 $(uname -n)\n' >/etc/init.d/old && onnode 2 service old greet me`,
 		`^me node1\n$`)
 
 	peopleAmongServices(c)
 	firewalls(c)
 
-	// What has a place runs there and nowhere else, and its address goes with it.
+	// A service with a placement runs only there, and its address moves with it.
 	const runs = `onall --no-prefix sh -c 'ssi services pgrep -f "sleep 9876[5]" >/dev/null && clusternode_num; true'`
 	const address = `onall --no-prefix sh -c 'ip -4 -o addr | grep -q 10.85.0.200/32 && clusternode_num; true'`
 	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^probe runs on node 2.\n$`, "")
@@ -60,13 +60,14 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.WaitMatch(1, runs, `^3\n$`)
 	c.WaitMatch(1, address, `^3\n$`)
 
-	// One that is new starts where it belongs, also if another node has read its unit first.
+	// A new service starts on its assigned node, even if another node read its unit first.
 	c.ExpectStatus(nil, `onnode 2 ssi service run --name new sleep 98758`, 0, `^new runs on node 1.\n$`, "")
 	c.ExpectStatus(nil, `onnode 2 ssi service run --name new sleep 98759`, 0, `^new runs on node 1.\n$`, "")
-	c.WaitMatch(1, `pgrep -xf '.*/sleep 9875[89]'`, `^\d+\n`) // the exec
+	c.WaitMatch(1, `pgrep -xf '.*/sleep 9875[89]'`, `^\d+\n`) // wait for the exec
 	c.ExpectStatus(nil, `pgrep -axf '.*/sleep 9875[89]' && ssi service rm new`, 0, `^\d+ \S*sleep 98759\nnew is removed`, "")
 
-	// A node that is drained hands over first. What somebody has started goes on when it is moved, though it is not enabled.
+	// A drained node first hands over its services. A manually started service keeps running after a move, although it
+	// is not enabled.
 	c.Expect(nil, `clusternode_setstate 3 SHUTDOWN`, "")
 	c.WaitMatch(1, runs, `^[12]\n$`)
 	c.Expect(nil, `clusternode_setstate 3 UP`, "")
@@ -76,7 +77,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.ExpectStatus(nil, `systemctl start manual && ssi service move manual 1 && ssi service move manual 3`, 0,
 		`^manual runs on node 1.\nmanual runs on node 3.\n$`, "")
 
-	// A node that loses the others ends it, then another one starts it; so does one after a power cut.
+	// An isolated node stops the service before another node starts it. The service also fails over after a power cut.
 	for _, n := range []id.Node{1, 2} {
 		testkit.Must(t, c.Cut(c.Context(), 3, n, false))
 	}
@@ -86,7 +87,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	}
 	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	c.WaitServing(harness.FirstNodes(3))
-	c.WaitSystemd(3) // what was ended there has not failed
+	c.WaitSystemd(3) // the stopped service does not count as failed
 	c.WaitMatch(1, address, `^[12]\n$`)
 	c.ExpectStatus(nil, `ssi service move probe 2`, 0, `^probe runs on node 2.\n$`, "")
 	testkit.Must(t, c.Crash(c.Context(), 2))
@@ -94,7 +95,8 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	testkit.Must(t, c.StartNode(c.Context(), 2))
 	c.WaitServing(harness.FirstNodes(3))
 
-	// It outlives the node daemon. And a node that starts hears of the ends of others long ago, but what they run now goes on.
+	// The service survives a node daemon restart. A booting node replays old failures of other nodes, which must not
+	// affect their current services.
 	c.WaitMatch(1, "ssi service move probe 2", `^(Still running.*\n|Starting on.*\n)?probe runs on node 2.\n$`)
 	c.WaitMatch(1, runs, `^2\n$`)
 	const process = `ssi services systemctl show -P ExecMainStartTimestamp probe`
@@ -120,7 +122,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.WaitMatch(1, runs, `^$`)
 	c.WaitMatch(1, address, `^$`)
 
-	// A crash of systemd costs no reboot, and its end is that of the node.
+	// A crash of systemd causes no reboot, but its shutdown shuts down the node.
 	c.Try(2, "sh", "-c", "touch /tmp/stays; kill -ABRT 1")
 	testkit.Eventually(t, "the crash", func() bool { return strings.Contains(c.ConsoleLog(2), "; restarting it") })
 	c.WaitSystemd(3)
@@ -132,7 +134,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	}
 }
 
-// TestServicesWrong: what cannot run is said in one line, and all else runs.
+// TestServicesWrong: a service that cannot run is reported in one line, and all others run.
 func TestServicesWrong(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {
@@ -169,13 +171,12 @@ func TestServicesWrong(t *testing.T) {
 
 	c.ExpectStatus(nil, "ssi service place systemd-journald 1", 1, "^$", `systemd-journald must run on every node`)
 
-	// What people have mended is not wrong any more.
+	// A problem is no longer reported once it is fixed.
 	c.Expect(nil, "mkdir /srv/data && mount -t tmpfs data /srv/data && systemctl start data", "^$")
 	c.WaitMatch(1, "ssi status | grep -c 'start data'", "^0\n$")
 }
 
-// TestNoSystemd: a root without systemd is said to have none, and people log in all the same. What its inittab names is
-// kept running.
+// TestNoSystemd: a root without systemd is reported, and users can still log in. Its inittab entries are kept running.
 func TestNoSystemd(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServices(t, 1, vmtest.Services, func(root string) {
@@ -193,7 +194,7 @@ func TestNoSystemd(t *testing.T) {
 	c.WaitMatch(1, "cat /run/log", "^started\nstarted\n$")
 }
 
-// TestDyingSystemd: one that dies at its start is told of, and people log in to mend it.
+// TestDyingSystemd: a systemd that dies at startup is reported, and users can log in to repair it.
 func TestDyingSystemd(t *testing.T) {
 	t.Parallel()
 	const systemd = "/usr/lib/systemd/systemd"
@@ -211,13 +212,13 @@ func TestDyingSystemd(t *testing.T) {
 	testkit.Eventually(t, "the end", func() bool { return strings.Contains(c.ConsoleLog(1), "op=halt") })
 }
 
-// TestEndWithoutSystemd: a node that was told to power off does so, also if its systemd dies on the way.
+// TestEndWithoutSystemd: a node that was told to power off does so, even if its systemd dies on the way.
 func TestEndWithoutSystemd(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServices(t, 1, vmtest.Services, nil)
 	c.WaitSystemd(1)
 	c.Script(1, "systemd-run -p ExecStop='/bin/sleep 98763' sleep 9999")
-	c.Try(1, "ssi", "poweroff") // it may be ended itself
+	c.Try(1, "ssi", "poweroff") // the shutdown may kill this command
 	root, err := c.Root(c.Context(), 1)
 	testkit.Must(t, err)
 	testkit.Eventually(t, "the services are told to stop", func() bool {

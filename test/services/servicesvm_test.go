@@ -10,8 +10,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestMachinesServices: the services of Debian run under its own systemd on the first node, and on a machine without a
-// disk those that belong on every node.
+// TestMachinesServices: Debian's services run under its systemd on the first node. A diskless machine runs only the
+// per-node services.
 func TestMachinesServices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -26,7 +26,7 @@ func TestMachinesServices(t *testing.T) {
 	m.WaitOutput(m.First, "ssi onnode 2 ssi services systemctl is-active ssh", "active")
 	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-system-running", "running")
 
-	m.ExpectLine(m.First, "ssi onnode 2 sh -c 'udevadm settle; ls /sys/class/net' | cat", "eth0") // as ssi knows it
+	m.ExpectLine(m.First, "ssi onnode 2 sh -c 'udevadm settle; ls /sys/class/net' | cat", "eth0") // not renamed
 
 	// One list of services and one journal for both.
 	m.WaitOutput(m.First, "ssi service ls --all | awk '$1 == \"ssh\" {print $2}'", "1,2")
@@ -36,7 +36,7 @@ func TestMachinesServices(t *testing.T) {
 	m.ExpectLine(m.First, "ssi onnode 2 ssi services pgrep -x cron || echo none", "none")
 	m.ExpectLine(m.First, "ssi onnode 2 systemctl is-active cron", "active")
 
-	// What has a place runs there and nowhere else, also after its node has lost the others: that ends it first.
+	// A service with a placement runs only there. If its node is isolated, that node stops it before it fails over.
 	m.ExpectLine(m.First, "ssi service move probe 2", "probe runs on node 2.")
 	const runs = "ssi services pgrep -f 'sleep 9876[5]' >/dev/null && echo runs || echo none"
 	m.WaitOutput(m.First, `ssi onnode 2 sh -c "`+runs+`"`, "runs")
@@ -50,11 +50,11 @@ func TestMachinesServices(t *testing.T) {
 	m.WaitOutput(m.First, runs, "runs")
 	m.ExpectLine(m.First, "ip -4 -o addr | grep -c 10.55.0.50/32", "1") // its address has come along
 
-	// systemctl works after systemd was executed anew.
+	// systemctl works after systemd re-executes.
 	m.Must(m.First, "systemctl restart cron && systemctl daemon-reexec")
 	m.WaitOutput(m.First, "ssi onnode 1 systemctl is-active cron", "active")
 
-	// A crash of systemd costs no reboot, with a disk or without, and its end is that of the machine.
+	// With or without a disk, a crash of systemd causes no reboot, but its shutdown shuts down the machine.
 	const boot = "cat /proc/sys/kernel/random/boot_id"
 	second.Link(0, true)
 	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-active ssh", "active")
@@ -81,8 +81,8 @@ ExecStop=/bin/sh -c 'echo stopped >>/root/stops'
 WantedBy=multi-user.target
 `
 
-// TestMachineEndings: however the end of a machine is asked for, its services stop in order, its root is left clean, and
-// it does what was asked.
+// TestMachineEndings: however a shutdown is requested, services stop cleanly, the root is left clean, and the machine
+// takes the requested action.
 func TestMachineEndings(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -95,7 +95,7 @@ func TestMachineEndings(t *testing.T) {
 	const files = "/var/lib/ssi/netboot/"
 	for i, way := range []struct {
 		ask  func()
-		does string // as the kernel says
+		does string // the kernel's message
 	}{
 		{func() { testkit.Must(t, on.PowerDown(t.Context())) }, "Power down"},
 		{func() { testkit.Must(t, on.CtrlAltDel(t.Context())) }, "Restarting system"},

@@ -18,11 +18,11 @@ import (
 	"ssi/test/harness"
 )
 
-// probe is a service that is there as soon as it starts; %s is where it runs.
+// probe is a service that is ready as soon as it starts; %s is its placement.
 const probe = "[Unit]\nStartLimitIntervalSec=0\n[X-SSI]\nPlace=%s\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n"
 
-// TestServiceTimes measures what the services of the distribution cost under ssi, what an order to another node takes, and
-// how soon a service runs elsewhere when its node has died, beside Pacemaker on the same nodes.
+// TestServiceTimes measures the overhead of services under ssi, the latency of a request to another node, and service
+// failover compared with Pacemaker on the same nodes.
 func TestServiceTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -74,8 +74,8 @@ ssi services crm_attribute -n stonith-enabled -v false
 ssi services cibadmin -o resources -C -X '<primitive id="peer" class="systemd" type="peer"/>'`
 )
 
-// failovers cuts the power of node 2, to which a command moves a service, five times. It returns how long the service
-// took to run elsewhere, and how much of that after ssi had declared the node dead, the least first.
+// failovers moves a service to node 2 and cuts that node's power, five times. It returns the sorted times until the
+// service ran elsewhere, from the power cut and from when ssi declared the node dead.
 func failovers(c *harness.Cluster, service, move string) (took, since []time.Duration) {
 	c.T.Helper()
 	for range 5 {
@@ -96,7 +96,7 @@ func failovers(c *harness.Cluster, service, move string) (took, since []time.Dur
 	return took, since
 }
 
-// least is the least time that a command takes, as a user's on node 1.
+// least returns the shortest run time of a user's command on node 1.
 func least(c *harness.Cluster, times int, command string) time.Duration {
 	c.T.Helper()
 	got := c.RunLogin(1, "", "sh", "-c", fmt.Sprintf("for i in $(seq %d); do a=$(date +%%s%%N); %s >/dev/null; echo $(($(date +%%s%%N)-a)); done | sort -n | head -n 1", times, command))
