@@ -12,13 +12,13 @@ import (
 	"ssi/test/harness"
 )
 
-// bare is the options with which a node has the disk of /srv/d itself mounted; "" if it has not.
+// bare returns the type and options of node n's direct mount of the disk of /srv/d, or "" if it has none.
 func bare(c *harness.Cluster, n id.Node) string {
 	c.T.Helper()
 	return strings.TrimSpace(c.Must(n, "sh", "-c", `grep '\.disk ' /proc/self/mounts | cut -d' ' -f3,4`))
 }
 
-// refused is a move that fails with one line.
+// refused checks that a server move fails with a one-line message.
 func refused(c *harness.Cluster, args, says string) {
 	c.T.Helper()
 	c.ExpectStatus(nil, "ssi cfs move "+args, 1, "^$", `^cfs move: [^\n]*`+regexp.QuoteMeta(says)+`[^\n]*\n$`)
@@ -45,7 +45,7 @@ func checkImage(t *testing.T, image string) {
 	}
 }
 
-// TestCFSServerMoves: programs on all nodes go on while the server of their disk moves, and while that is refused.
+// TestCFSServerMoves: programs on all nodes keep running during successful and refused moves of their disk's server.
 func TestCFSServerMoves(t *testing.T) {
 	t.Parallel()
 	image := harness.EmptyDisk(t).Path

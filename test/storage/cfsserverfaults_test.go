@@ -32,7 +32,7 @@ func startShared(t *testing.T) sharedDisk {
 	return sharedDisk{c, image, device}
 }
 
-// entry is what the registry has of the disk.
+// entry returns the disk's registry entry.
 func (c sharedDisk) entry() api.MountInfo {
 	c.T.Helper()
 	var all []api.MountInfo
@@ -46,7 +46,7 @@ func (c sharedDisk) entry() api.MountInfo {
 	return all[0]
 }
 
-// hold has a program keep the superblock of the disk on its server, until the result is called.
+// hold keeps the disk's superblock in use on its server until release is called.
 func (c sharedDisk) hold(n id.Node) (release func()) {
 	c.T.Helper()
 	pid := strings.TrimSpace(c.Must(n, "sh", "-c", "cd /run/ssi/cfs/*.disk && { setsid sleep 1000 </dev/null >/dev/null 2>&1 & echo $!; }"))
@@ -119,7 +119,7 @@ func (c sharedDisk) restart(n id.Node) {
 	c.AttachDisk(c.device, n)
 }
 
-// TestCFSServerDeaths: at each step of a move the daemon, the role or the machine of either side dies.
+// TestCFSServerDeaths: at each step of a move, the node daemon, the cfs daemon or the machine of either side dies.
 func TestCFSServerDeaths(t *testing.T) {
 	for i, victim := range []string{"node", "cfs", "machine"} {
 		t.Run(victim, func(t *testing.T) {
@@ -164,7 +164,7 @@ func TestCFSServerDeaths(t *testing.T) {
 	}
 }
 
-// TestCFSServerRefusals: what keeps a disk from moving is told, and its server goes on.
+// TestCFSServerRefusals: a refused move reports the cause, and the server keeps serving.
 func TestCFSServerRefusals(t *testing.T) {
 	c := startShared(t)
 	c.StartTally(1, 2)
@@ -176,7 +176,7 @@ func TestCFSServerRefusals(t *testing.T) {
 			t.Fatalf("%s: node %d serves", says, server)
 		}
 	}
-	// An open that passes through to the disk keeps that; later ones do not.
+	// A file opened with passthrough keeps the disk busy. Later opens do not.
 	c.Script(2, "head -c 2M /dev/urandom >/srv/d/large; chmod 444 /srv/d/large; sync /srv/d/large")
 	const reader = "exec 3</srv/d/large; echo open; until rm /run/read 2>/dev/null; do sleep 0.1; done; wc -c <&3"
 	read := func() {
@@ -208,7 +208,7 @@ func TestCFSServerRefusals(t *testing.T) {
 	stays("/etc/fstab:1 would mount the disk a second time")
 	c.Script(1, ": >/etc/fstab")
 
-	// Of a disk in use the copy would be no file system, and be refused for that.
+	// Freeze the disk. An inconsistent copy would be refused for the wrong reason.
 	copied := filepath.Join(t.TempDir(), "copy.img")
 	c.Must(2, "sh", "-c", "fsfreeze -f /run/ssi/cfs/*.disk")
 	err := exec.Command("cp", c.image, copied).Run()
@@ -228,8 +228,8 @@ func TestCFSServerRefusals(t *testing.T) {
 	c.FinishTally(1, 2)
 }
 
-// TestCFSServerRestarts: a disk that has moved stays where it is when machines start anew, whatever fstab says, and can
-// be taken from a server that is gone for good.
+// TestCFSServerRestarts: a moved disk keeps its server across reboots, regardless of fstab, and can be taken from a
+// permanently lost server.
 func TestCFSServerRestarts(t *testing.T) {
 	c := startShared(t)
 	c.Script(1, "echo '/dev/disk2 /srv/d ext4 x-ssi.node=2' >/etc/fstab")
@@ -248,7 +248,7 @@ func TestCFSServerRestarts(t *testing.T) {
 		c.WaitTallyProgress(1)
 	}
 
-	// A server that has lost its way to the disk passes it on.
+	// A server that has lost access to the disk hands it over.
 	c.Reboot(3)
 	c.WaitOutput(3, "findmnt -no FSTYPE /srv/d", api.KindCFS)
 	c.Script(1, "ssi cfs move /srv/d 2")
@@ -264,7 +264,7 @@ func TestCFSServerRestarts(t *testing.T) {
 	c.settled()
 	c.FinishTally(1)
 
-	// Its name is free again afterwards.
+	// After an unmount, the mount point can be reused.
 	c.Script(3, "umount /srv/d")
 	unmounted(c.Cluster, c.image, 1, 2, 3)
 	c.MountShared("rw")
@@ -328,7 +328,7 @@ for what, command in ("no move", lambda i: ["sleep", "0.2"]), ("a move", lambda 
     print("%s: median %.0f ms, at most %.0f ms" % (what, took[10], took[-1]))
 END`
 
-// TestCFSServerPause measures it, for a program on a third node.
+// TestCFSServerPause measures how long a server move pauses a program on a third node.
 func TestCFSServerPause(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-cfs-move` runs it")

@@ -30,7 +30,7 @@ func TestMachinesMoveServer(t *testing.T) {
 
 	m.Must(m.First, "mkdir /srv/d && mount /dev/vdb /srv/d")
 	m.WaitOutput(m.First, "ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
-	for _, cache := range []string{"1 sh -c 'exec 5</dev/vdb", "2 sh -c 'exec 5</dev/vda"} { // it lasts while that is open
+	for _, cache := range []string{"1 sh -c 'exec 5</dev/vdb", "2 sh -c 'exec 5</dev/vda"} { // cached while open
 		m.Must(m.First, "ssi onnode "+cache+"; head -c 16M <&5 >/dev/null; setsid -f sleep 9999 </dev/null >/dev/null 2>&1'")
 	}
 	m.Must(m.First, ": >/srv/d/count; setsid -f sh -c 'count; echo status $?' >/run/counted 2>&1")

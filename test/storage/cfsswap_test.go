@@ -6,7 +6,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestCFSDiskSwapped: a disk is served that was mounted in the place of another before the nodes had let go of that.
+// TestCFSDiskSwapped: a disk is served even if it replaced another disk that the nodes had not yet released.
 func TestCFSDiskSwapped(t *testing.T) {
 	image := harness.EmptyDisk(t).Path
 	former, next := harness.LoopDevice(t, image), harness.LoopDevice(t, harness.EmptyDisk(t).Path)

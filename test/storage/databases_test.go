@@ -29,7 +29,7 @@ type database struct {
 	acked []int
 }
 
-// databases have an address each that goes with them.
+// databases returns the databases, each with an address that moves with it.
 func databases() []*database {
 	const psql = "PGCONNECT_TIMEOUT=2 psql -h 10.85.0.202 -U postgres -qAt -c "
 	return []*database{
@@ -155,7 +155,8 @@ func (d *database) load(ctx context.Context, c *harness.Cluster, down *nodesDown
 		write, cancel := context.WithTimeout(ctx, 5*time.Second)
 		out, status, err := c.Console(write, down.client(), "sh", "-c", fmt.Sprintf(d.write, n))
 		cancel()
-		if _, number := strconv.Atoi(strings.TrimSpace(string(out))); err != nil || status != 0 || number != nil { // redis-cli has 0 for errors
+		// redis-cli exits with 0 on errors
+		if _, number := strconv.Atoi(strings.TrimSpace(string(out))); err != nil || status != 0 || number != nil {
 			select {
 			case <-ctx.Done():
 			case <-time.After(50 * time.Millisecond):

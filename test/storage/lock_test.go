@@ -35,8 +35,8 @@ done; wait; cat count`, "^15\n$")
 	c.ExpectStatus(nil, "ssi lock -n held true", 75, "^$", "holds the lock")
 }
 
-// turns takes a lock of ssi or of etcd again and again, and prints when it has got it and when it lets go. The messages
-// are those of etcd's rpc.proto and v3lock.proto; the lease is the number of the node.
+// turns repeatedly takes an ssi or etcd lock, and prints the times of acquisition and release. The messages follow
+// etcd's rpc.proto and v3lock.proto; the lease ID is the node number.
 const turns = `import fcntl, os, struct, sys, time
 node = int(sys.argv[2])
 if sys.argv[1] == "etcd":
@@ -62,7 +62,7 @@ for _ in range(300):
 for got, end in times: print(got, end, node)
 `
 
-// handOffs prints how long it takes from the end of one turn with a lock to the begin of the next, on another node.
+// handOffs prints the time from a lock's release to its acquisition on another node.
 const handOffs = "cat >/srv/turns.py <<'END'\n" + turns + `END
 measure() {
 	what=$1; shift
@@ -75,8 +75,8 @@ for who in ssi etcd; do measure "the lock of $who" /usr/bin/python3 /srv/turns.p
 for who in ssi etcdctl; do measure "$who lock, from one bash to the next" bash -ec 'for i in {1..50}; do
 	$0 lock a -- bash -c "a=\${EPOCHREALTIME/./}; sleep 0.08; echo \${a}000 \${EPOCHREALTIME/./}000 $1"; done' $who; done`
 
-// TestLockTimes measures the hand-off between two clients of a third node, beside an etcd on the three with its log in
-// memory; and how long the lock of a dead node stays.
+// TestLockTimes measures lock hand-off between two clients of a third node, compared with a three-node etcd whose log
+// is in memory. It also measures how long a dead node's lock stays held.
 func TestLockTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-takeover` runs it")

@@ -34,9 +34,8 @@ const timed = `#!/bin/bash -e
 t=${EPOCHREALTIME/./}; eval "$1"; echo $(((${EPOCHREALTIME/./}-t)/1000))
 `
 
-// TestMachinesMirrorKills: programs sync while the primary of their mirror loses its power at random moments,
-// SSI_TEST_KILLS times, and shuts down. None sees an error, and both disks have each count once.
-// With SSI_BENCH it tells the times.
+// TestMachinesMirrorKills: programs sync while their mirror's primary loses power at random, SSI_TEST_KILLS times, and
+// shuts down. None sees an error, and both disks have each increment exactly once. With SSI_BENCH it reports timings.
 func TestMachinesMirrorKills(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()

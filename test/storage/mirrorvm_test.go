@@ -18,12 +18,12 @@ import (
 	"ssi/test/harness"
 )
 
-// mirrored is machines of which nodes 2 and 3 live in the root of the first, and have a mirror for /srv/d.
+// mirrored is a cluster whose nodes 2 and 3 use the first machine's root and mirror /srv/d.
 type mirrored struct {
 	*harness.Machines
 	servers map[int]*vmtest.Machine
 	legs    map[int]string // images
-	size    int64          // of each
+	size    int64          // of each leg
 }
 
 // syncedCounting appends numbers to the file $1, and notes in /run those that fsync has acknowledged.
@@ -70,13 +70,13 @@ func startMirrored(t *testing.T, s harness.Site, size int64, profile string) mir
 	return m
 }
 
-// inTunnel is the address of a node there.
+// inTunnel returns a node's address in the tunnel.
 func inTunnel(m *harness.Machines, n int) string {
 	m.T.Helper()
 	return regexp.MustCompile(`fd[0-9a-f:]+`).FindString(onNode(m, n, "ip -o addr show ssi-wg"))
 }
 
-// onNode runs a script without single quotes there.
+// onNode runs a script, which must not contain single quotes, on node n.
 func onNode(m *harness.Machines, n int, script string) string {
 	m.T.Helper()
 	return m.Must(m.First, fmt.Sprintf("ssi onnode %d sh -ec '%s'", n, script))
@@ -88,14 +88,14 @@ func formatMirror(m *harness.Machines, n int) {
 	onNode(m, n, "mkfs.ext4 -q /dev/drbd100; mkdir /srv/d; mount /dev/drbd100 /srv/d")
 }
 
-// mirrorIs waits until a node serves the mirror, and `ssi mounts` says this of its legs.
+// mirrorIs waits until server serves the mirror and `ssi mounts` reports the given state of its legs.
 func mirrorIs(m *harness.Machines, server int, legs string) {
 	m.T.Helper()
 	m.WaitOutput(m.First, "ssi mounts", fmt.Sprintf("node %d, then", server))
 	m.WaitOutput(m.First, "ssi mounts | tr -s ' '", fmt.Sprintf("drbd100 node %d %s", server, legs))
 }
 
-// whole waits until either server may die.
+// whole waits until the mirror can survive the loss of either server.
 func (m mirrored) whole(server int) {
 	m.T.Helper()
 	mirrorIs(m.Machines, server, "in sync")
@@ -103,7 +103,7 @@ func (m mirrored) whole(server int) {
 	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
 }
 
-// behind starts a program on a node. What it says and its status get into a file of /run.
+// behind starts a program in the background on a node. Its output and exit status go to a file in /run.
 func behind(m *harness.Machines, n int, name, command string) {
 	m.T.Helper()
 	onNode(m, n, `setsid -f sh -c "`+command+`; echo status \$?" </dev/null >/run/`+name+" 2>&1")
@@ -115,7 +115,7 @@ func grows(m *harness.Machines, n int, file string) {
 	onNode(m, n, fmt.Sprintf("touch %s; n=$(wc -l <%[1]s); until [ $(wc -l <%[1]s) -gt $((n+1)) ]; do sleep 0.3; done", file))
 }
 
-// checkLegs unmounts the mirror: both disks have the same, which is a sound file system.
+// checkLegs unmounts the mirror, and checks that both disks hold the same consistent file system.
 func (m mirrored) checkLegs(server int) {
 	m.T.Helper()
 	m.whole(server)
@@ -145,7 +145,7 @@ func TestMachinesMirror(t *testing.T) {
 	m.WaitOutput(m.First, "ip route get "+inTunnel(m.Machines, 2)+" ipproto 6 dport 288 uid 1000", "Permission denied")
 	m.ExpectLine(m.First, "ssi cfs move /srv/d 3", "Node 3 serves /srv/d.")
 	goesOn("a move")
-	onNode(m.Machines, 3, "! dmesg | grep -q SyncSource") // the legs have stayed together
+	onNode(m.Machines, 3, "! dmesg | grep -q SyncSource") // no resync was needed
 
 	behind(m.Machines, 3, "counted", "count own")
 	grows(m.Machines, 3, "/run/own.synced")
@@ -168,8 +168,8 @@ func TestMachinesMirror(t *testing.T) {
 	m.checkLegs(2)
 }
 
-// TestMachinesMirrorRefusals: a disk that is not right costs one line, and no byte of it. Each machine has a loop device
-// as its leg, of which the test changes the file.
+// TestMachinesMirrorRefusals: an unsuitable disk is refused in one line and left unchanged. Each machine's leg is a
+// loop device, whose backing file the test changes.
 func TestMachinesMirrorRefusals(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -212,7 +212,7 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	m.Must(m.First, `pkill -9 -xf "ssi node"`)
 	m.First.Say("msg=serving")
 	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
-	m.ExpectLine(m.First, "dmesg | grep -c 'Began resync'", "1") // the legs have stayed together
+	m.ExpectLine(m.First, "dmesg | grep -c 'Began resync'", "1") // no further resync was needed
 
 	// Somebody promotes the secondary by hand.
 	onNode(m, 2, "rm /dev/leg; "+setup+"down ssi100")
@@ -229,7 +229,7 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	mirrorIs(m, 2, "the disk of node 1 cannot be used")
 	m.ExpectLine(m.First, "xargs </srv/d/file", "one two")
 
-	// The last good one fails, too, and there are only old copies.
+	// The last good disk also fails, leaving only stale copies.
 	breaks(2, "b")
 	behind(m, 1, "waiting", "touch /srv/d/late; sync /srv/d/late")
 	refused(2, "replaced", ":", "or a replaced leg")

@@ -12,8 +12,8 @@ import (
 	"ssi/test/harness"
 )
 
-// pacemakerFiles makes a Debian one of three nodes, of which 2 and 3 serve a DRBD by NFS. All time-outs of corosync,
-// DRBD and NFS are Debian's. Nothing is fenced, which favours it.
+// pacemakerFiles configures Debian as one of three Pacemaker nodes, of which 2 and 3 export a DRBD device over NFS.
+// corosync, DRBD and NFS have Debian's timeouts. There is no fencing, which favours Pacemaker.
 func pacemakerFiles() map[string]string {
 	primitive := func(provider, kind string, settings ...string) (xml string) {
 		for _, s := range settings {

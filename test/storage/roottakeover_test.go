@@ -23,7 +23,7 @@ type storedRoot struct {
 
 const withPython = vmtest.Services + ",python3"
 
-// startStored starts a Debian with more packages, whose root node 1 serves from its own disk, beside a blank one.
+// startStored starts a Debian lab with extra packages and a blank disk. Node 1 serves the root from its own disk.
 func startStored(t *testing.T, n int, packages string, change ...func(*lab.Options)) storedRoot {
 	t.Helper()
 	image := t.TempDir() + "/image"
@@ -37,7 +37,7 @@ func startStored(t *testing.T, n int, packages string, change ...func(*lab.Optio
 	return storedRoot{reservedDisk{shared, array, map[id.Node]*reservetest.Port{}}, harness.FirstNodes(n)}
 }
 
-// configure writes the table into the ssi.toml of the first of two servers.
+// configure adds the root's [[storage]] table to the ssi.toml of the first of two servers.
 func (c storedRoot) configure(server, next id.Node) {
 	c.T.Helper()
 	c.Must(1, "sed", "-i", `s/^root = .*/root = "taken"/`, "/etc/ssi/ssi.toml")
@@ -66,7 +66,7 @@ func (c storedRoot) switchOn(nodes ...id.Node) {
 	}
 }
 
-// convert has all nodes start anew, and live on the disk.
+// convert restarts all nodes with their root on the shared disk.
 func (c storedRoot) convert(server, next id.Node) {
 	c.T.Helper()
 	c.configure(server, next)
@@ -90,8 +90,8 @@ func (c storedRoot) rootFrom(server id.Node, nodes ...id.Node) {
 	})
 }
 
-// TestRootTakeover: a cluster moves its root to a shared disk. The node that has made it loses its power, programs go
-// on, and it comes back as a client.
+// TestRootTakeover: a cluster moves its root to a shared disk. Programs keep running when the root's original node
+// loses power, and that node returns as a client.
 func TestRootTakeover(t *testing.T) {
 	t.Parallel()
 	c := startStored(t, 3, withPython)
@@ -109,7 +109,8 @@ python3 -c 'import os; os.setxattr("file", "user.a", b"b")'; printf '%032d\n' 1 
 		t.Errorf("the copy has the state of a node: %s", keys)
 	}
 
-	c.Expect(nil, `localview sh -c 'nsenter -m -t $(pgrep -oxf "ssi node") findmnt -no FSTYPE /'`, "^overlay\n$") // its own
+	// the daemon's own root
+	c.Expect(nil, `localview sh -c 'nsenter -m -t $(pgrep -oxf "ssi node") findmnt -no FSTYPE /'`, "^overlay\n$")
 
 	c.StartTally(2, 3)
 	c.powerOff(1)
@@ -124,8 +125,8 @@ python3 -c 'import os; os.setxattr("file", "user.a", b"b")'; printf '%032d\n' 1 
 	c.FinishTally(2, 3)
 }
 
-// TestCFSRootFaults: the root outlives the roles of its server, a pause, an orderly end, and a blackout after which
-// that stays off.
+// TestCFSRootFaults: the root survives its server's daemon crashes, pause and clean shutdown, and a blackout after
+// which the server stays off.
 func TestCFSRootFaults(t *testing.T) {
 	c := startStored(t, 3, withPython)
 	c.convert(2, 3)
@@ -153,7 +154,7 @@ func TestCFSRootFaults(t *testing.T) {
 	c.rootFrom(3, 1, 3)
 	c.Expect(nil, "cat /srv/last; ssi snapshot - 2>/dev/null | tar -xO root/srv/last", "^synced\nsynced\n$")
 
-	// Without its table, the machine that has made the root does not share its own.
+	// Even without its [[storage]] table, the root's original node does not export its outdated root.
 	c.switchOn(2)
 	c.Must(2, "sed", "-i", `/^\[\[storage/,$d`, "/etc/ssi/ssi.toml")
 	c.powerOff(2)
@@ -161,7 +162,7 @@ func TestCFSRootFaults(t *testing.T) {
 	c.rootFrom(3, 2)
 	c.WaitMatch(1, "ssi status", "own root is out of date")
 
-	// Of two nodes with tables, one counts.
+	// If two nodes have different [[storage]] tables, only one applies.
 	c.configure(1, 3)
 	c.powerOff(1)
 	c.switchOn(1)
@@ -169,8 +170,8 @@ func TestCFSRootFaults(t *testing.T) {
 	c.WaitMatch(1, "ssi status", "differs from that of node 2 and is ignored")
 }
 
-// TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start
-// anew.
+// TestCFSRootOfLateNodes: a node that waits for the former root gets the new one. A node that uses the former root is
+// asked to reboot.
 func TestCFSRootOfLateNodes(t *testing.T) {
 	testkit.Long(t, "it restarts several nodes")
 	c := startStored(t, 3, "")
@@ -185,7 +186,8 @@ func TestCFSRootOfLateNodes(t *testing.T) {
 	c.WaitMatch(1, "ssi status", "still have the previous root; restart this machine")
 }
 
-// TestCFSRootServices: what has no place runs once, and goes on with its data when the first node is gone.
+// TestCFSRootServices: a service without a placement runs on one node, and fails over with its data when the first
+// node is lost.
 func TestCFSRootServices(t *testing.T) {
 	testkit.Long(t, "it runs systemd on every node")
 	c := startStored(t, 3, withPython, func(o *lab.Options) { o.Services = true })
@@ -237,8 +239,8 @@ func TestCFSRootOfTwo(t *testing.T) {
 	}
 }
 
-// TestCFSRootRefusals: a disk that cannot be the root is one line, and stays as it is. A copy that was cut short is made
-// again.
+// TestCFSRootRefusals: a disk that cannot hold the root is refused in one line and left unchanged. An interrupted copy
+// is repeated.
 func TestCFSRootRefusals(t *testing.T) {
 	c := startStored(t, 1, "")
 	c.configure(1, 2)

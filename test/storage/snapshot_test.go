@@ -13,7 +13,7 @@ import (
 	"ssi/test/harness"
 )
 
-// smallRoot makes a root with a few programs of this computer.
+// smallRoot creates a root with a few of the host's programs.
 func smallRoot(t *testing.T) string {
 	dir, programs := t.TempDir(), ""
 	for name := range strings.FieldsSeq("sh bash cat cp dd findmnt flock git grep head ls mkdir mknod mount mv rm " +
@@ -26,8 +26,8 @@ cp --parents $(ldd usr/bin/* $ssi 2>/dev/null | grep -o '/[^ ]*\.so[^ ]*' | sort
 	return dir
 }
 
-// writers are programs whose files are right only together. Each goes on until /enough is there; flock keeps them
-// from starving.
+// writers returns programs whose files must be consistent with each other. Each runs until /enough exists; flock keeps
+// them from starving.
 func writers() map[string]string {
 	return map[string]string{
 		"bank": `flock /srv/teller sqlite3 /srv/bank "BEGIN IMMEDIATE;
@@ -57,7 +57,7 @@ test ! -e /later -a ! -e /backup/older; test "$(clreg ls /app/)" = /app/key
 clustertab | grep spare; ssi port | grep 8080; ssi socket | grep 6379; loadlevel -n 1 | grep -w on`
 )
 
-// writersGoOn waits until each has had two more turns.
+// writersGoOn waits until each writer has completed two more rounds.
 func writersGoOn(c *harness.Cluster) {
 	c.T.Helper()
 	for _, n := range []id.Node{2, 3} {
@@ -66,13 +66,14 @@ until [ $(wc -l <$f) -ge $more ]; do if grep -B5 status $f; then exit 1; fi; sle
 	}
 }
 
-// harness.ExpectOneLine is a script that fails with a line.
+// oneLine checks that a script fails with a one-line message from snapshot or restore.
 func oneLine(c *harness.Cluster, script, says string) {
 	c.T.Helper()
 	c.ExpectStatus(nil, script, 1, "^$", `^(snapshot|restore): [^\n]*`+regexp.QuoteMeta(says)+`[^\n]*\n$`)
 }
 
-// stalledSnapshot has node 3 take one into a pipe that is not read until /run/go is there. It ends up in /backup/slow.
+// stalledSnapshot has node 3 write a snapshot to a pipe that is not read until /run/go exists. It is saved as
+// /backup/slow.
 func stalledSnapshot(c *harness.Cluster) {
 	c.T.Helper()
 	c.Script(3, "rm -f /run/go /run/slow")
@@ -81,7 +82,7 @@ func stalledSnapshot(c *harness.Cluster) {
 	c.WaitOutput(3, "cat /run/slow", "begun")
 }
 
-// TestCFSRestore: a cluster in full work is saved, lost, and made anew.
+// TestCFSRestore: a busy cluster is saved, destroyed and restored.
 func TestCFSRestore(t *testing.T) {
 	dir := t.TempDir()
 	harness.HostScript(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
@@ -100,7 +101,7 @@ func TestCFSRestore(t *testing.T) {
 	c.Script(1, "touch /later; clreg put /app/later yes")
 	oneLine(c, "ssi snapshot /backup/second", "node 3 is taking a snapshot")
 	writersGoOn(c)
-	c.WaitOutput(3, `grep -E "in [2-5][0-9]s" /run/slow`, "/s") // longer than a connection of CFS may be silent
+	c.WaitOutput(3, `grep -E "in [2-5][0-9]s" /run/slow`, "/s") // longer than the idle timeout of a CFS connection
 	c.Script(3, "touch /run/go")
 	if said := c.WaitJob(3, "slow"); !regexp.MustCompile(`(?s)/s\n.*: the registry, /, /srv/d\.$`).MatchString(said) {
 		t.Errorf("it says: %s", said)
@@ -129,7 +130,7 @@ func TestCFSRestore(t *testing.T) {
 	restoredCluster(t, dir, stranger)
 }
 
-// TestSnapshot: one into the root itself, and what can go wrong.
+// TestSnapshot checks a snapshot that is written into the root itself, and the error cases.
 func TestSnapshot(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 2, func(o *lab.Options) { o.Root = smallRoot(t) })
@@ -159,7 +160,7 @@ ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib
 	c.Expect(nil, "ssi restore /backup/own /run/new; cat /run/new/var/lib/ssi/cluster.json", `(?s)^Restored .*"10.85.0.1:`)
 }
 
-// restoredCluster runs one from dir/snapshot. stranger is an archive of the state of a former node.
+// restoredCluster runs a cluster restored from dir/snapshot. stranger is an archive of a former node's state.
 func restoredCluster(t *testing.T, dir, stranger string) {
 	// A lab makes links and a cluster of its own, whose state is replaced.
 	harness.HostScript(t, dir, "$ssi restore snapshot new; mv new/var/lib/ssi new/restored; rm -r new/usr/lib/ssi")
@@ -186,7 +187,8 @@ func restoredCluster(t *testing.T, dir, stranger string) {
 	c.WaitState(1, 3, api.Down)
 }
 
-// TestSnapshotOfRegistry: where the root is not CFS, a snapshot says so, and makes a running machine a first node.
+// TestSnapshotOfRegistry: without a CFS root, snapshot reports that limit, and a registry snapshot turns a running
+// machine into a first node.
 func TestSnapshotOfRegistry(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 1, harness.WithProfile("lan"))

@@ -23,8 +23,8 @@ until [ -e /run/enough ]; do
 	read -t 0.01 -u 3 || true
 done; echo $((most / 1000)) ms'`
 
-// TestSnapshotTimes measures snapshot and restore beside GNU tar, with as many files as a small Debian has and with ten
-// times that.
+// TestSnapshotTimes measures snapshot and restore compared with GNU tar, with as many files as a small Debian has and
+// with ten times that.
 func TestSnapshotTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-snapshot` runs it")
@@ -50,7 +50,7 @@ func TestSnapshotTimes(t *testing.T) {
 	}
 }
 
-// runLong runs a script that may take longer than a step of a test, with its output to a file of this computer.
+// runLong runs a script that may take longer than a step of a test, with its output to a file of the host.
 func runLong(c *harness.Cluster, n id.Node, beneath bool, script, output string) time.Duration {
 	out, said, began := harness.CreateFile(c.T, output, ""), harness.CreateFile(c.T, output+".said", ""), time.Now()
 	defer func() { _, _ = out.Close(), said.Close() }()
@@ -66,7 +66,7 @@ func snapshotTimes(c *harness.Cluster, small bool) {
 	const tar = "(tar -cS --xattrs --numeric-owner -C / srv usr || test $? = 1) | wc -c" // 1: a file has changed
 	const snapshot = "ssi snapshot - | wc -c"
 	count := c.T.TempDir() + "/count"
-	runLong(c, 1, true, tar, count) // for the caches
+	runLong(c, 1, true, tar, count) // warm the caches
 	for _, run := range []struct {
 		what, script string
 		node         id.Node

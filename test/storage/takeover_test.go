@@ -22,7 +22,7 @@ type reservedDisk struct {
 	ports map[id.Node]*reservetest.Port
 }
 
-// startReserved plugs it in; nobody has mounted it.
+// startReserved starts the lab with the disk attached but not mounted.
 func startReserved(t *testing.T, size string, change ...func(*lab.Options)) reservedDisk {
 	t.Helper()
 	image := t.TempDir() + "/image"
@@ -100,8 +100,8 @@ func (c reservedDisk) released() {
 	})
 }
 
-// TestTakeover: programs go on without an error when the server of their disk loses its power, and when it stands
-// still. What that writes when it goes on, the disk refuses.
+// TestTakeover: programs continue without errors when their disk's server loses power or is frozen. The disk rejects
+// the writes of the resumed server.
 func TestTakeover(t *testing.T) {
 	t.Parallel()
 	c := startReserved(t, "64M")
@@ -126,7 +126,7 @@ func TestTakeover(t *testing.T) {
 	defer stale.Close()
 	testkit.Must(t, c.Pause(c.Context(), 3))
 	c.heldBy(2)
-	c.Script(1, "ssi lock held true") // of node 3
+	c.Script(1, "ssi lock held true") // node 3 held this lock
 	c.WaitTallyProgress(1)
 	_, _ = stale.WriteString("of a server that was fenced")
 	if err := stale.Sync(); err == nil || c.ports[3].Refused() == 0 {
@@ -141,8 +141,8 @@ func TestTakeover(t *testing.T) {
 	c.released()
 }
 
-// TestCFSTakeoverOfLostDisk: a server that lives, but has lost its disk or has started without it, passes it on, and no
-// program hears of an error.
+// TestCFSTakeoverOfLostDisk: a live server that has lost its disk, or started without it, hands it over, and no
+// program sees an error.
 func TestCFSTakeoverOfLostDisk(t *testing.T) {
 	c := startReserved(t, "64M")
 	c.MountShared("rw")
@@ -164,7 +164,7 @@ func TestCFSTakeoverOfLostDisk(t *testing.T) {
 	c.released()
 }
 
-// TestCFSTakeoverOnCommand: a move, and an orderly end of the server, pass the reservation on.
+// TestCFSTakeoverOnCommand: a move and a clean shutdown of the server both transfer the reservation.
 func TestCFSTakeoverOnCommand(t *testing.T) {
 	c := startReserved(t, "64M")
 	c.MountShared("rw")
@@ -191,7 +191,7 @@ func TestCFSTakeoverOnCommand(t *testing.T) {
 	c.released()
 }
 
-// TestCFSTakeoverRefusals: what keeps a disk from being taken over is one line, and costs no byte of it.
+// TestCFSTakeoverRefusals: a refused takeover is reported in one line and leaves the disk unchanged.
 func TestCFSTakeoverRefusals(t *testing.T) {
 	c := startReserved(t, "64M")
 	const stranger, key = 9, 0x1234
@@ -248,8 +248,8 @@ func digestOf(t *testing.T, path string) string {
 	return strings.Fields(string(out))[0]
 }
 
-// TestCFSExternalStorage: the distribution's mount gets such a table on each node, and what it says is told. A lab has
-// no NFS, so a helper of the test stands in for that.
+// TestCFSExternalStorage: each node passes an external [[storage]] entry to the distribution's mount, and reports its
+// errors. A lab has no NFS, so the test supplies a fake mount.nfs.
 func TestCFSExternalStorage(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.Must(1, "sed", "-i", `$a[[storage]]\ndir = "/srv/e"\nkind = "external"\nsource = "filer:/e"\ntype = "nfs"\noptions = "vers=4.2"`,

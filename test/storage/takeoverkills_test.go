@@ -16,7 +16,7 @@ import (
 	"ssi/test/harness"
 )
 
-// countingTools begins the scripts by which databases count in /srv/d.
+// countingTools is the prelude of the scripts that make databases count in /srv/d.
 const countingTools = `cd /srv/d; pg() { setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=$(ls -d /usr/lib/postgresql/*/bin | head -n 1):$PATH "$@"; }
 psql() { pg psql -h /tmp -qAt -v ON_ERROR_STOP=1 -c "$1"; }; redis() { redis-cli -s /run/redis.sock "$@"; }
 start() {
@@ -30,7 +30,7 @@ export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@a GIT_COMMITTER_NAME=a GIT_COMMITTER
 const beginCounts = `install -d -o postgres pg; pg initdb -kN pg >/dev/null; start; psql 'create table t(i int primary key)'
 sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0; git -C repo config core.fsync all`
 
-// readCounts checks them, and prints how far SQLite, redis, PostgreSQL and git have come.
+// readCounts checks the databases, and prints the counts of SQLite, redis, PostgreSQL and git.
 const readCounts = `start; test $(sqlite3 db 'pragma integrity_check') = ok; git -C repo fsck --no-progress
 sqlite3 db 'select count(*) from t'; redis get n; psql 'select count(*) from t'; git -C repo rev-list --count HEAD
 stop; pg pg_checksums -D pg >/dev/null`
@@ -44,7 +44,7 @@ func countingSteps() map[string]string {
 	}
 }
 
-// countingLoop takes a step until there is /run/enough, and prints how often.
+// countingLoop returns a script that repeats step until /run/enough exists, and prints the number of rounds.
 func countingLoop(name, step string) string {
 	return countingTools + "i=0; until [ -e /run/enough ]; do i=$((i+1)); " + step + "; echo more >>/run/" + name + ".counts; done; echo $i"
 }
@@ -126,7 +126,7 @@ func TestCFSTakeoverKills(t *testing.T) {
 	want := c.countUnderKills(c.WaitServedBy)
 	c.released()
 
-	// What the disk has, and no cache.
+	// Read from the disk, not from a cache.
 	c.MountShared("rw")
 	if got := c.Script(3, countingTools+readCounts); got != want {
 		t.Errorf("the disk has\n%s", got)

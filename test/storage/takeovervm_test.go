@@ -74,8 +74,8 @@ stored() {
 "$@"
 `
 
-// reservedSite is two machines that reach a disk with reservations. The first has the root, the only vote and the
-// programs; the second serves /srv/d until something happens to it.
+// reservedSite is two machines that share a disk with reservations. The first has the root, the only vote and the
+// programs. The second serves /srv/d until it fails.
 type reservedSite struct {
 	*harness.Machines
 	second *vmtest.Machine
@@ -113,7 +113,7 @@ mke2fs -qt ext4 -b 4096 -L shared -E lazy_itable_init=0 -d "$0/srv/d" "$1" 512M;
 	return s
 }
 
-// heldBy waits until the target says that only this machine can write; nil: that all can.
+// heldBy waits until the SCSI target reports that only this machine can write or, if on is nil, that all can.
 func (s reservedSite) heldBy(on *vmtest.Machine) {
 	s.T.Helper()
 	want, count := "", 0
@@ -155,8 +155,8 @@ func (s reservedSite) handOver() {
 	s.heldBy(s.second)
 }
 
-// TestMachinesTakeover: a SCSI target fences the server of a disk, which stands still once, and loses its power
-// SSI_TEST_KILLS times at random moments. No program sees an error, and the disk has each count once.
+// TestMachinesTakeover: a SCSI target fences a disk's server, which is frozen once and loses power at random
+// SSI_TEST_KILLS times. No program sees an error, and the disk has each increment exactly once.
 func TestMachinesTakeover(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -180,7 +180,7 @@ func TestMachinesTakeover(t *testing.T) {
 	s.heldBy(s.First)
 	s.Must(s.First, "echo after >>/srv/d/file; sync /srv/d/file")
 	s.second.Resume()
-	s.second.Say(`reservation conflict error.*WRITE`) // of its ext4, at the latest when that is unmounted
+	s.second.Say(`reservation conflict error.*WRITE`) // from ext4, at the latest during the unmount
 	s.WaitOutput(s.First, "ssi onnode 2 dd if=/dev/zero of=/dev/sda bs=4K count=1 oflag=direct", "Invalid exchange")
 	s.WaitOutput(s.First, "echo $(ssi onnode 2 cat /srv/d/file)", "before after")
 
@@ -201,7 +201,7 @@ func TestMachinesTakeover(t *testing.T) {
 	counts := s.LastLine(s.First, "counters acknowledged")
 	step("SQLite, redis, PostgreSQL and git have counted to", counts)
 	s.unmount()
-	s.mount() // what the disk has, and no cache
+	s.mount() // read from the disk, not from a cache
 	s.ExpectLine(s.First, "counters stored", counts)
 	if os.Getenv("SSI_BENCH") != "" {
 		s.measure()
