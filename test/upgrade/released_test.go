@@ -96,7 +96,7 @@ func bootFixture(c *harness.Cluster, commit string) {
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Must(c.T, c.StartNode(c.Context(), n))
 	}
-	for n := id.Node(1); n <= 3; n++ { // what was stored says that all are UP
+	for n := id.Node(1); n <= 3; n++ { // the stored state already says that all are UP
 		c.WaitStatus(n, "its lease", func(s *api.ClusterStatus) bool { return s.Serving })
 	}
 	c.WaitSettled(3)
@@ -160,9 +160,9 @@ func releasedBinary(t *testing.T, released string) string {
 	return binary + ".released"
 }
 
-// TestUpgrade takes a cluster from the first and the last release to this version, a node at a
-// time: in between nodes of both run programs, signal processes, read and write for
-// each other, and init, which node 1 has at first, moves from one version to the other.
+// TestUpgrade upgrades a cluster from the first and the last release to this version, one node at a time. Meanwhile
+// nodes of both versions run programs, signal processes, read and write for each other. Leadership starts on node 1
+// and passes from one version to the other.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
 	for _, commit := range []string{released, previous} {
@@ -191,7 +191,8 @@ func upgradeFrom(t *testing.T, commit string) {
 			c.MustFail(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
 			c.MustFail(n, 1, []string{"the versions of ssi differ: an earlier version on 1"}, "ssi", "doctor", "--cluster")
 		}
-		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
+		// older nodes may lack clusterwide IPC
+		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new")
 		if keys := c.Must(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {
 			t.Errorf("node %d came back and sees %q", n, keys)
 		}
@@ -225,7 +226,7 @@ func TestUpgradeInPlace(t *testing.T) {
 	nobodyLeft(c)
 }
 
-// worksWith tries what users do from one node with another.
+// worksWith checks common user operations from one node to another.
 func worksWith(c *harness.Cluster, from, to id.Node) {
 	c.T.Helper()
 	if got := c.Must(from, "onnode", to.String(), "clusternode_num"); got != to.String()+"\n" {

@@ -16,10 +16,10 @@ import (
 	"ssi/test/harness"
 )
 
-// roomy is a lab with room for copies of the program, whose daemons have time to start.
+// roomy gives a lab disk space for copies of the binary, and leases long enough for daemon restarts.
 func roomy(o *lab.Options) { o.Disk, o.Profile = 1<<30, "wan" }
 
-// releases gives nodes a directory with the versions A and B, and what a script makes there.
+// releases gives the nodes a directory with versions A and B, and the files that script creates in it.
 func releases(c *harness.Cluster, script string, nodes ...id.Node) string {
 	const there = "/run/releases"
 	dir := c.T.TempDir()
@@ -35,14 +35,14 @@ func releases(c *harness.Cluster, script string, nodes ...id.Node) string {
 	return there
 }
 
-// badRelease begins such a script with the function `bad NAME ROLE FAULT`.
+// badRelease returns a prelude for the script of releases, which defines `bad NAME ROLE FAULT`.
 func badRelease(t *testing.T) string {
 	source, err := filepath.Abs("testdata/badrelease.c")
 	testkit.Must(t, err)
 	return `bad() { cc -o $1 -DROLE=\"$2\" "-DFAULT=$3" -DREAL=\"/run/releases/B\" '` + source + `'; sha256sum $1 >>SHA256SUMS; }; `
 }
 
-// rolesRun waits until the kernel says that all roles of nodes, and the commands of users, are of a version.
+// rolesRun waits until, according to the kernel, all daemons and user commands on the nodes run the given version.
 func rolesRun(c *harness.Cluster, letter string, nodes ...id.Node) {
 	c.T.Helper()
 	for _, n := range nodes {
@@ -66,8 +66,8 @@ func rolesRun(c *harness.Cluster, letter string, nodes ...id.Node) {
 	}
 }
 
-// upgradeLoad writes, until /run/enough is there, in a way that its argument names. It fails at any error but those of
-// a daemon that starts anew, and prints the longest time without a success in ms.
+// upgradeLoad writes by the method that its argument names until /run/enough exists. It tolerates only the errors of a
+// daemon restart, and prints the longest time without a success in ms.
 const upgradeLoad = `import json, os, socket, subprocess, sys, time
 def registry():
     s = socket.socket(socket.AF_UNIX); s.connect('/run/ssi/ssi.sock')
@@ -93,9 +93,9 @@ while not os.path.exists('/run/enough'):
     time.sleep(PAUSE)
 print(round(1000 * max(longest, time.monotonic() - last)))`
 
-// loaded calls f while each node writes to the registry and to the shared root, a command of node 1 runs on node 2, a
-// process of node 1 has moved to node 3, and that talks to a socket of node 2. Each rests for pause
-// seconds after a write. It returns their longest times without one.
+// loaded calls f under load: each node writes to the registry and the shared root, node 1 runs a command on node 2,
+// and a process that migrated from node 1 to node 3 uses a socket on node 2. Each writer sleeps for pause seconds
+// after a write. loaded returns their longest gaps between writes.
 func loaded(c *harness.Cluster, pause string, f func()) (pauses string) {
 	c.T.Helper()
 	c.Script(1, "onall rm -f /run/enough /srv/echo; cat >/srv/load.py <<'E'\nPAUSE = "+pause+"\n"+upgradeLoad+"\nE")
@@ -127,7 +127,7 @@ while s.recv(1): s.send(b'x')"`)
 	return pauses
 }
 
-// nobodyLeft fails if a node has ever left the cluster, or init is not where it began.
+// nobodyLeft fails the test if a node has ever left the cluster, or if the leader is not the original one.
 func nobodyLeft(c *harness.Cluster) {
 	c.T.Helper()
 	for _, tr := range c.History(1) {
@@ -138,7 +138,7 @@ func nobodyLeft(c *harness.Cluster) {
 	c.WaitStatus(2, "init on node 1", func(s *api.ClusterStatus) bool { return s.InitNode == 1 })
 }
 
-// TestRollingUpgrade: a cluster in full work goes over to another program, and back from those that fail.
+// TestRollingUpgrade: a busy cluster upgrades to another binary, and rolls back from faulty ones.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3, roomy)
@@ -184,14 +184,15 @@ func TestRollingUpgrade(t *testing.T) {
 	rolesRun(c, "A", 2)
 	c.WaitSettled(3)
 	nobodyLeft(c)
-	for _, role := range []string{"node", "cfs", "mount", "rexecd"} { // the new PID 1 has all that the former had
+	for _, role := range []string{"node", "cfs", "mount", "rexecd"} { // the new PID 1 has inherited all state
 		c.KillDaemon(3, role)
 	}
 	c.WaitOutput(3, "onnode 2 cat /srv/load", "xxx")
 	c.Reboot(3)
 }
 
-// TestUpgradeAmongServices: they go on, also those of init; and PID 1 outside of their namespace follows.
+// TestUpgradeAmongServices: services keep running, including those on the leader, and PID 1 outside their namespace is
+// also upgraded.
 func TestUpgradeAmongServices(t *testing.T) {
 	t.Parallel()
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {
@@ -212,7 +213,7 @@ func TestUpgradeAmongServices(t *testing.T) {
 	nobodyLeft(c)
 }
 
-// TestUpgradeOfFew: a node alone, whose PID 1 also fails to execute a program once; and a witness.
+// TestUpgradeOfFew upgrades a single node, whose PID 1 once fails to execute the binary, and a witness.
 func TestUpgradeOfFew(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 1, roomy, harness.WithProfile("lan"))
@@ -221,7 +222,7 @@ func TestUpgradeOfFew(t *testing.T) {
 	c.Must(1, "bash", "-ec", "chmod -x /var/lib/ssi/program; kill -RTMIN+25 1")
 	c.WaitLog(1, "PID 1 cannot execute the new binary: permission denied")
 	c.Must(1, "chmod", "+x", "/var/lib/ssi/program")
-	c.Must(1, "ssi", "upgrade", "/run/releases/A") // by the links that it had paused
+	c.Must(1, "ssi", "upgrade", "/run/releases/A") // uses the connections that PID 1 had paused
 	rolesRun(c, "A", 1)
 	c.Must(1, "bash", "-ec", "kill -RTMIN+25 1; for i in {1..200}; do kill -HUP 1; sleep 0.001; done") // `telinit q`
 	testkit.Eventually(t, "PID 1 has gone on", func() bool { return strings.Count(c.ConsoleLog(1), "re-executed") == 3 })
@@ -233,7 +234,8 @@ func TestUpgradeOfFew(t *testing.T) {
 	}
 }
 
-// TestUpgradeInterrupted: a node goes on without the command, keeps others from their turns, and frees them by its death.
+// TestUpgradeInterrupted: a node continues its upgrade without the command, and blocks the upgrades of other nodes
+// until it dies.
 func TestUpgradeInterrupted(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, roomy)
@@ -286,7 +288,7 @@ func TestUpgradeFaults(t *testing.T) {
 	}
 }
 
-// TestUpgradeUnderCommands: what users type meanwhile works, and runs once; so it does when daemons are killed.
+// TestUpgradeUnderCommands: user commands succeed and run exactly once during an upgrade, and when daemons are killed.
 func TestUpgradeUnderCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped: a daemon has to start before a connection times out; `make test-all` runs it")

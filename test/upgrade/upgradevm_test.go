@@ -9,8 +9,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestMachinesUpgrade: the PID 1 of a machine with a disk and of one without are replaced, twice, while a login on each
-// console and systemd's services go on. Both start with the new program afterwards.
+// TestMachinesUpgrade: PID 1 is replaced twice on a machine with a disk and on a diskless one, while console logins
+// and systemd services keep running. Both machines then boot the new binary.
 func TestMachinesUpgrade(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -24,7 +24,7 @@ func TestMachinesUpgrade(t *testing.T) {
 	m.OpenShell(second)
 	m.WaitOutput(second, "systemctl is-system-running", "running")
 	cron := m.LastLine(m.First, "pgrep -ox cron")
-	const mark = "tail -c 4 /sbin/ssi" // what follows a program is not loaded
+	const mark = "tail -c 4 /sbin/ssi" // bytes appended to a binary are not loaded
 	for _, round := range []struct{ mark, times string }{{"one", "2"}, {"two", "4"}} {
 		m.Must(m.First, "cd /run; cp /sbin/ssi new; echo "+round.mark+" >>new; sha256sum new >SHA256SUMS")
 		t.Log(m.Must(m.First, "ssi upgrade new"))
