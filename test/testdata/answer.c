@@ -1,5 +1,5 @@
-// answer PORT LETTER: a server of TCP and UDP that prints its process ID and goes into the background. It answers each
-// datagram with its letter, and so these bytes of a connection, after it has done what they say:
+// answer PORT LETTER is a TCP and UDP server that prints its PID and goes into the background. It answers each
+// datagram with LETTER. On a connection it executes these one-byte commands, and then answers with LETTER:
 //
 //	?  nothing
 //	l  listen on PORT+1, too
@@ -32,7 +32,7 @@ static int bound(int type, int port)
 	return fd;
 }
 
-// datagram answers one from the address that it was for.
+// datagram answers a datagram from the address that it was sent to.
 static void datagram(int fd, char letter)
 {
 	struct sockaddr_in from;

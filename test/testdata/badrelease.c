@@ -1,4 +1,4 @@
-// A release of ssi in which the role ROLE does FAULT. All else is done by the program REAL.
+// A faulty release of ssi: the daemon ROLE executes FAULT. Everything else is passed to the binary REAL.
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>

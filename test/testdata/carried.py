@@ -1,6 +1,6 @@
-# carried.py has pidfds, and descriptors that are on their way through its own sockets. Its arguments are processes that it watches,
-# and ends. For each line that it reads it checks what it can, and prints "ok". At the end of its input it checks the rest, and ends
-# with status 42.
+# carried.py holds pidfds, and descriptors in flight in its own sockets. Its arguments are processes that it watches
+# and finally kills. For each input line it runs the repeatable checks and prints "ok". At EOF it runs the remaining
+# checks and exits with status 42.
 import os, select, signal, socket as s, sys, threading
 
 others, heard = [int(pid) for pid in sys.argv[1:]], []

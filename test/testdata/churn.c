@@ -1,7 +1,7 @@
-// churn MIB has so much memory, and a thread that keeps changing it in every way: writes by itself and by the kernel, zeros,
-// discarded pages, areas that are mapped anew, moved, protected and grown. For each line that it reads it checks each page,
-// and prints "ok" and the longest gap in microseconds that the thread has seen since the last line. With a second argument the
-// thread only looks at the clock. Some lines have it do more before it checks:
+// churn MIB allocates MIB MiB, which a thread keeps changing: it writes directly and through the kernel, zeroes and
+// discards pages, and remaps, moves, protects and grows mappings. For each input line churn checks every page, and
+// prints "ok" and the thread's longest pause since the last line, in microseconds. With a second argument the thread
+// only reads the clock. These lines request an action before the check:
 //
 //	migrate NODE  the system call
 //	shuffle       threads move, grow and discard whole areas at once
@@ -110,7 +110,7 @@ int main(int argc, char **argv) {
 		areas[a] = map(0, pages + 1), want[a] = calloc(pages, 8), munmap(areas[a] + pages * WORDS, PAGE);
 		for (long p = 0; p < pages; p++) areas[a][p * WORDS] = want[a][p] = p + a + 1;
 	}
-	// The kernel marks it when its owner ends, as that seems to on a node that it leaves.
+	// The kernel marks the mutex when its owner exits, and a migration looks like an exit on the source node.
 	pthread_mutex_t *held = (void *)((char *)memset(map(0, 2 * SOME), 1, calm ? 0 : 2 * SOME * PAGE) + SOME * PAGE);
 	pthread_mutexattr_init(&robust), pthread_mutexattr_setrobust(&robust, PTHREAD_MUTEX_ROBUST);
 	pthread_mutex_init(held, &robust), pthread_mutex_lock(held);

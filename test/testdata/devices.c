@@ -1,4 +1,4 @@
-// What the tests of devices cannot do in a shell. An error is printed by its name, and is status 1.
+// Device operations that the tests cannot do in a shell. On failure it prints the errno name and exits with 1.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <errno.h>
@@ -66,7 +66,7 @@ static void edges(int fd) {
 	}
 }
 
-// tcp connects to an address; without one it waits for who does.
+// tcp connects to an address or, without an address, accepts a connection.
 static int tcp(char *addr, char *port) {
 	struct sockaddr_in at = {AF_INET, htons(atoi(port)), {addr ? inet_addr(addr) : 0}};
 	int s = must(socket(AF_INET, SOCK_STREAM, 0));

@@ -1,5 +1,5 @@
-# devshm.py NODE uses files in /dev/shm together with a process on a node, and prints what comes of each step. That is the same for
-# every node, and on plain Linux, for which NODE is "-".
+# devshm.py NODE shares files in /dev/shm with a process on a node, and prints the result of each step. The output is
+# the same for every node and on plain Linux, for which NODE is "-".
 import errno, fcntl, mmap, os, shutil, socket, stat, subprocess, sys
 from sysv import stranger
 

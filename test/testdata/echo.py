@@ -1,5 +1,5 @@
-# echo.py sends back what it gets: by TCP and UDP at port 7, and by sockets of unix(7) in /tmp. To a connection whose first
-# bytes are "shut" it says "bye" and nothing more, and reads on. It prints a line when it listens.
+# echo.py is an echo server on TCP and UDP port 7 and on Unix sockets in /tmp. If a connection starts with "shut", it
+# replies "bye" and then only reads. It prints a line once it listens.
 import os, socket as s, threading
 
 

@@ -1,4 +1,4 @@
-// A job of a batch: it prints its node and its arguments, and ends with the status that the first of them is.
+// A batch job. It prints its node and its arguments, and exits with its first argument as the status.
 // With "-" it prints one line of its input, too.
 #include <stdio.h>
 #include <stdlib.h>

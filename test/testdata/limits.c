@@ -1,5 +1,5 @@
-// limits SECONDS has a thread wait so long in each call that has a relative time limit, and fails if one ends early or in another
-// way, or changes a register that the kernel keeps.
+// limits SECONDS has a thread wait for SECONDS in each system call with a relative timeout. It fails if a call returns
+// early or with another result, or changes a register that the kernel preserves.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <linux/futex.h>

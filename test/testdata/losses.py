@@ -1,5 +1,5 @@
-# losses.py has a relay of each kind and a served file once it has moved: descriptor 5 is a pipe whose bytes come back by 6, and it
-# talks with echo.py. Whenever there is a file /tmp/go it uses all, and adds what has come of that to /tmp/said.
+# Once migrated, losses.py has a relay of each kind and a served file. Bytes written to descriptor 5 come back on 6,
+# and its sockets connect to echo.py. Whenever /tmp/go exists, it uses them all and appends the results to /tmp/said.
 import os, socket as s, threading, time
 
 

@@ -1,6 +1,6 @@
-# named.py serve has sockets of unix(7) that others find by their names, and answers what comes to them. For each line that it reads it
-# checks their names, and prints "ok"; it takes nothing from them before the first. named.py ask is a client that does the same: it
-# asks over new connections and over old ones, and checks the answers. Both end with status 42.
+# "named.py serve" answers requests on named Unix sockets, but only after its first input line. For each line it checks
+# the sockets' names and prints "ok". "named.py ask" is the client: it sends requests over new and existing
+# connections, and checks the replies. Both exit with status 42.
 import os, socket as s, struct, sys, threading
 
 names = {"/tmp/n/stream": s.SOCK_STREAM, "\0packets": s.SOCK_SEQPACKET, "/tmp/n/datagrams": s.SOCK_DGRAM, "\0datagrams": s.SOCK_DGRAM}

@@ -1,7 +1,7 @@
-// nouns DIR has one of each thing that a process takes along, and keeps threads at work. For each line that it reads it
-// checks all of them, and prints "ok", or what is wrong. At the end of its input it checks what can be checked once, and
-// ends with status 42. It is started by root, and is nobody then; with a second argument it has not given up for good
-// what it needs to come home.
+// nouns DIR holds one of each resource that migration preserves, and keeps threads busy. For each input line it checks
+// them all, and prints "ok" or the error. At EOF it runs the unrepeatable checks and exits with status 42. It starts
+// as root and switches to the user nobody. With a second argument it does not permanently drop the privileges that it
+// needs to return to its home node.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -53,7 +53,7 @@ static int64_t now(clockid_t clock) {
 	return t.tv_sec * 1000000000LL + t.tv_nsec;
 }
 
-// work has sums in the registers of vectors, and looks at what is a thread's own.
+// work keeps sums in vector registers, and checks per-thread state.
 static void *work(void *arg) {
 	typedef double vector __attribute__((vector_size(32)));
 	pid_t tid = gettid();

@@ -11,7 +11,7 @@ units() {
 		comm -23 - /root/units
 }
 
-# What each is now; one that starts again and again is no better than one that failed.
+# The current state of each unit. A unit in a restart loop counts as failed.
 states() {
 	units >/root/new
 	while settled; xargs -r systemctl is-active </root/new >/root/states; grep -q activating /root/states; do sleep 1; done
@@ -23,7 +23,7 @@ states() {
 }
 
 ports() {
-	ss -Hlntup | awk '/rpc\.statd|"ssi"|:1985 / {next} # the one takes any port; the other is no package
+	ss -Hlntup | awk '/rpc\.statd|"ssi"|:1985 / {next} # statd uses random ports; ssi is not under test
 		{n = split($5, a, ":"); if (a[n] < 32768) print "listens", $1, a[n]}' | sort -u
 }
 

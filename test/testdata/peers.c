@@ -1,4 +1,5 @@
-// peers serve and peers use are two ends of every kind of IPC, for machines that have no Python. The first runs until it is told the end.
+// "peers serve" and "peers use" are the two ends of every kind of IPC, for machines without Python. The server runs
+// until it is asked to exit.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -78,7 +78,7 @@ server, connected, waiting, fresh = (s.socket(type=s.SOCK_DGRAM) for _ in range(
 server.bind(("", 4711)), connected.connect((host, 7)), waiting.sendto(b"waits", (host, 7))
 beside("listener", serve), beside("server", answer)
 
-os.seteuid(77)  # as who the peers of these are
+os.seteuid(77)  # the peer credentials of the following sockets
 pairs = [s.socketpair(type=kind) for kind in (s.SOCK_STREAM, s.SOCK_DGRAM, s.SOCK_SEQPACKET)]
 for a, b in pairs:
     a.send(b"ab"), a.send(b"c"), b.send(b"back")

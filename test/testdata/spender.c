@@ -1,7 +1,7 @@
-// spender [LIMIT] uses CPU time, and ends with a line that says so if a way to ask for it ever goes back. For each line
-// that it reads it works for that many tenths of a second, and prints the milliseconds that it has had by getrusage,
-// times, and the clocks of the process and of its main thread. For "child" a new child prints them, and after "thread"
-// another thread asks for the clocks all the time. LIMIT is its soft RLIMIT_CPU.
+// spender [LIMIT] consumes CPU time, and exits with a message if any measure of that time decreases. For each input
+// line it works for that many tenths of a second, and prints its CPU time in ms according to getrusage, times, and the
+// clocks of the process and its main thread. For "child" a new child prints them. After "thread" another thread reads
+// the clocks continuously. LIMIT is its soft RLIMIT_CPU.
 #define _GNU_SOURCE
 #include <pthread.h>
 #include <stdio.h>

@@ -1,5 +1,6 @@
-// spread.so is preloaded into programs that know nothing of nodes, and spreads them over two. With SPREAD=callers a process makes and
-// finds its objects of System V and its POSIX message queues on node 1, and uses them from node 2. With SPREAD=children what it forks after that runs on node 2.
+// spread.so is preloaded into unmodified programs to spread them over two nodes. With SPREAD=callers a process creates
+// and looks up System V objects and POSIX message queues on node 1, and uses them from node 2. With SPREAD=children
+// the children that it forks afterwards run on node 2.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -21,7 +22,7 @@ static int spreads(const char *whom) { return !strcmp(getenv("SPREAD") ?: "", wh
 static void go(long node) {
 	static int moves;
 	int before = errno;
-	// Of thousands of objects the rest is made where the process is.
+	// If a case creates thousands of objects, the later ones are created on the current node.
 	if (syscall(CLUSTERNODE_NUM) != node && ++moves <= 40)
 		dprintf(2, syscall(MIGRATE, node) ? "spread: refused\n" : "spread: moved\n");
 	errno = before;
@@ -53,8 +54,8 @@ mqd_t mq_open(const char *name, int flags, ...) {
 	return get(SYS_mq_open, (long)name + 1, flags, mode, attributes);
 }
 
-// Cases take a child that sleeps for one that waits for a semaphore, and then signal it or remove the set. But a caught call
-// sleeps before it has begun. GETNCNT returns when it has.
+// Test cases assume that a sleeping child is waiting for a semaphore, and then signal it or remove the set. But an
+// intercepted call sleeps before it has started. GETNCNT returns once it has started.
 static void await_waiters(void) {
 	int before = errno;
 	if (has_children && last_set >= 0 && !spreads("none"))
@@ -74,7 +75,8 @@ int semctl(int set, int number, int command, ...) {
 	return ((int (*)(int, int, int, ...))dlsym(RTLD_NEXT, "semctl"))(set, number, command, argument);
 }
 
-// The parent goes on when the child has arrived: that sleeps meanwhile, and would be taken for one that waits for an object.
+// The parent waits until the child has migrated. The child sleeps meanwhile, which would look like waiting for an
+// object.
 pid_t fork(void) {
 	pid_t (*real)(void) = dlsym(RTLD_NEXT, "fork");
 	int arrived[2];

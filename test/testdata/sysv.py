@@ -1,5 +1,5 @@
-# sysv.py NODE uses semaphores and message queues that were made on a node, and prints what comes of each step. That is the same for
-# every node, and on plain Linux, for which NODE is "-". Other scripts import it.
+# sysv.py NODE uses semaphores and message queues created on a node, and prints the result of each step. The output is
+# the same for every node and on plain Linux, for which NODE is "-". Other scripts import this one.
 import contextlib, ctypes, errno, os, signal, struct, subprocess, sys, threading, time
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -125,7 +125,7 @@ def semaphores(node):
         child = waiter(lambda: signal.signal(signal.SIGUSR1, lambda *_: 0) or semop(s, (0, -1, 0)))
         os.kill(child.pid, sig)
         yield "signal", child.result(), until(lambda: call("semctl", s, 0, GETNCNT) == 0), values(s, 3)
-    for elsewhere in False, True, False:  # who sleeps is counted, and who has ended takes nothing
+    for elsewhere in False, True, False:  # waiters are counted, and a dead waiter takes nothing
         child = Child(lambda: elsewhere and leave(node) or semop(s, (0, -1, 0)))
         there(3, f"in_call({child.pid}, 65, 220)") if elsewhere and node != "-" else in_call(child.pid, 65, 220)
         yield "asleep, killed", call("semctl", s, 0, GETNCNT), os.kill(child.pid, signal.SIGKILL), child.result(), \

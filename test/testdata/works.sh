@@ -1,5 +1,5 @@
 #!/bin/bash
-# works.sh PACKAGE: has a package that is installed do its work, and says whether it does. Of others it says nothing.
+# works.sh PACKAGE exercises an installed package and reports whether it works. For other packages it prints nothing.
 
 soon() { for _ in $(seq 90); do "$@" && return; sleep 1; done; return 1; }
 
