@@ -32,71 +32,69 @@ import (
 )
 
 const (
-	// RunDir is where the roles of a node meet, and what a daemon leaves for the next one.
+	// RunDir holds the sockets of a node's daemons, and the state that a daemon leaves for its successor.
 	RunDir = "/run/ssi"
-	// EndMark is a file that tells the node role that its machine ends, and not only the role. The role init
-	// writes the Ending into it.
+	// EndMark is a file that tells the node daemon that the whole machine is shutting down. The init daemon writes the
+	// Ending into it.
 	EndMark = RunDir + "/ending"
-	// RoleEnv is set in the environment of every role that process 1 has started.
+	// RoleEnv is set in the environment of every daemon that PID 1 starts.
 	RoleEnv = "SSI_ROLE"
 	// FDEnv names the variable with the descriptor of the connection.
 	FDEnv = "SSI_KEEPER_FD"
-	// CgroupEnv names the variable with the directory of the cgroup that the
-	// spawn role enters and so all it creates; it is empty if there is none.
+	// CgroupEnv names the variable with the cgroup directory of the spawn daemon and the processes that it creates.
+	// The variable is empty if there is no such cgroup.
 	CgroupEnv = "SSI_CGROUP"
-	// SpawnSocket is the name, in the run directory, of the socket that PID 1
-	// listens on for the spawn role.
+	// SpawnSocket is the name, in RunDir, of the socket that PID 1 listens on for the spawn daemon.
 	SpawnSocket = "spawn.sock"
-	// RexecSocket is that of the role rexecd.
+	// RexecSocket is the name of rexecd's socket.
 	RexecSocket = "rexecd.sock"
-	// Socket is that of the one for Dial.
+	// Socket is the name of the socket that Dial connects to.
 	Socket = "keeper.sock"
 
-	// CFSPlan is the name of the kept file that says what the role cfs is to do.
+	// CFSPlan is the name of the stored file that holds the cfs daemon's plan.
 	CFSPlan = "plan of cfs"
 	// CFSSyncListener is the name of the kept connection of a synchook.Listener.
 	CFSSyncListener = "sync listener of cfs"
-	// GatePrefix begins the names of the listeners of the gate; their numbers follow.
+	// GatePrefix, followed by a number, names a listener of the seccomp supervisor.
 	GatePrefix = "gate."
-	// PulseFD is the descriptor by which the roles cfs and iod show that they live: see Pulse.
+	// PulseFD is the heartbeat descriptor of the cfs and iod daemons; see Pulse.
 	PulseFD = 4
 
-	// MaxFiles is how many files are kept.
+	// MaxFiles is the maximum number of stored files.
 	MaxFiles = 256
-	// Reserved is how many of these logins leave to the other roles.
+	// Reserved is the share of MaxFiles that is reserved for daemons and unavailable to logins.
 	Reserved = 64
-	// MaxName is how many bytes the name of one has.
+	// MaxName is the maximum length of a stored file's name, in bytes.
 	MaxName = 100
-	// MaxExits is how many reports are kept while the node role is away.
+	// MaxExits is the maximum number of exit reports queued while the node daemon is down.
 	MaxExits = 4096
 	// MaxPacket is above the size of every message.
 	MaxPacket = 256
 )
 
-// Op is what a role asks of PID 1: the first byte of a request.
+// Op is the first byte of a daemon's request to PID 1.
 type Op byte
 
-// The requests. Those about files, which every role may make, are followed by a
-// name.
+// The requests. Every daemon may make the file requests, which are followed by a name.
 const (
 	OpPut     Op = 'P' // keep the file that comes with it
 	OpTake    Op = 'T' // the answer brings the file
 	OpNext    Op = 'N' // the answer brings the first kept name after this one, in the order of bytes
 	OpDrop    Op = 'D'
-	OpEnd     Op = 'E' // followed by an Ending; of the roles node and boot
-	OpRespawn Op = 'S' // kill the spawn role, which then starts anew; of the node role
-	// the node serves: what leaves it the processor until then may start; of the node role, followed by ReadyServices
-	// or nothing
+	OpEnd     Op = 'E' // followed by an Ending; sent by node and boot
+	OpRespawn Op = 'S' // kill the spawn daemon, which then restarts; sent by node
+	// The node is serving, so work that was delayed to leave it CPU time may start. Sent by node, optionally followed
+	// by ReadyServices.
 	OpReady Op = 'U'
-	OpCFS   Op = 'C' // have the role cfs run from now on; of the node role
-	OpIOD   Op = 'I' // the same for the role iod
-	OpAnew  Op = 'A' // kill the node role, and start it anew without waiting for its end; of that role
+	OpCFS   Op = 'C' // keep the cfs daemon running from now on; sent by node
+	OpIOD   Op = 'I' // the same for iod
+	OpAnew  Op = 'A' // kill the node daemon, and restart it without waiting for its exit; sent by node
 
-	OpTry    Op = 'Y' // see Client.Try; followed by milliseconds, 4 bytes; of the node role
-	OpReexec Op = 'X' // see Client.Reexec; of that role
+	OpTry    Op = 'Y' // see Client.Try; followed by milliseconds, 4 bytes; sent by node
+	OpReexec Op = 'X' // see Client.Reexec; sent by node
 
-	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot
-	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; of the role boot
+	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; sent by boot
+	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; sent by boot
 )
 
 // ReadyServices after OpReady: the distribution's services are the cluster's.
@@ -168,7 +166,7 @@ func (e Ending) Do() error {
 // Answer encodes an answer.
 func Answer(r Result) []byte { return []byte{tagAnswer, byte(r)} }
 
-// Kept encodes the message that a role other than node left a file.
+// Kept encodes the notification that a daemon other than node has stored a file.
 func Kept() []byte { return []byte{tagKept} }
 
 const exitLen = 1 + 4 + 4 + 3*8
