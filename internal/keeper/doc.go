@@ -55,7 +55,7 @@ const (
 	CFSPlan = "plan of cfs"
 	// CFSSyncListener is the name of the kept connection of a synchook.Listener.
 	CFSSyncListener = "sync listener of cfs"
-	// GatePrefix, followed by a number, names a listener of the seccomp supervisor.
+	// GatePrefix and a number form the name of a listener of the seccomp supervisor.
 	GatePrefix = "gate."
 	// PulseFD is the heartbeat descriptor of the cfs and iod daemons; see Pulse.
 	PulseFD = 4
