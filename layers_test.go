@@ -15,7 +15,7 @@ const layers = `
 internal/id internal/retry                           # the identifiers; backoff
 internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/proc internal/usock                         # a process in bytes; the sockets of unix(7)
-internal/api internal/call internal/config internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
+internal/api internal/call internal/config internal/expiry internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
 internal/ctxnode internal/gate internal/netconf internal/special   # whose /dev a process has; catches the system calls of programs; the network of this machine; sockets and fifos of CFS
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time

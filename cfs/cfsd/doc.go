@@ -31,9 +31,10 @@
 //
 // # Goroutines and locks
 //
-// Run starts one goroutine that applies the plan, and one for each call, client, server, departing client and served
-// connection. It waits up to endTime for all of them. Control starts no goroutines. daemon.mu, daemon.heeding and
-// Control.mu are never held across a call to another node. daemon.heeding is acquired before daemon.mu.
+// Run starts one goroutine that applies the plan, one for the lease's alarm, and one for each call, client, server,
+// departing client and served connection. It waits up to endTime for all of them. Control starts no goroutines.
+// daemon.mu, daemon.heeding and Control.mu are never held across a call to another node. daemon.heeding is acquired
+// before daemon.mu.
 //
 // # Limits
 //

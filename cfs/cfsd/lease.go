@@ -69,8 +69,8 @@ func (d *daemon) enrol(m Mount) {
 	})
 }
 
-// readLease returns the published lease. It also has the kernel continue this process at the end of the lease, should
-// it be stopped by then: nobody else can withdraw mapped pages.
+// readLease returns the published lease. It also sets the alarm that gives this process the CPU at the end of the
+// lease: nobody else can withdraw mapped pages.
 func (d *daemon) readLease() client.Lease {
 	l, err := loadLease()
 	if errors.Is(err, fs.ErrNotExist) { // earlier releases of the node daemon publish none

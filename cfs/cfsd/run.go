@@ -17,9 +17,9 @@ import (
 
 	"ssi/cfs/client"
 	"ssi/internal/api"
+	"ssi/internal/expiry"
 	"ssi/internal/keeper"
 	"ssi/internal/special"
-	"ssi/internal/sys"
 )
 
 const (
@@ -44,7 +44,7 @@ type daemon struct {
 	clients  client.Group
 	// claimsFailed is set while lostClaims fails.
 	claimsFailed atomic.Bool
-	wake         sys.SignalTimer // see readLease
+	wake         *expiry.Alarm // see readLease
 
 	heeding sync.Mutex // no older plan follows a newer one
 
@@ -78,7 +78,7 @@ func run(log *slog.Logger, stateDir string) error {
 		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
 	d.clients.Changed, d.clients.LostElsewhere = d.publishHolders, d.lostClaims
 	var err error
-	if d.wake, err = sys.NewSignalTimer(unix.SIGCONT); err != nil {
+	if d.wake, err = expiry.NewAlarm(); err != nil {
 		return err
 	}
 	if d.keep, err = keeper.Open(log, nil); err != nil {
@@ -93,6 +93,12 @@ func run(log *slog.Logger, stateDir string) error {
 		return err
 	}
 	d.follow()
+	watching, stopAlarm := context.WithCancel(ctx)
+	d.wg.Go(func() {
+		if err := d.wake.Run(watching); err != nil {
+			log.Info("watching the lease without real-time priority", "op", "cfs", "err", err)
+		}
+	})
 	calls := d.server()
 	d.wg.Go(func() {
 		if err := calls.Serve(l.(*net.UnixListener)); err != nil {
@@ -113,9 +119,11 @@ func run(log *slog.Logger, stateDir string) error {
 			d.sweep() // a node may have died while it was let in
 			d.follow()
 		case <-d.keep.Done():
+			stopAlarm()
 			return errors.Join(keeper.ErrLost, d.end(calls))
 		}
 	}
+	stopAlarm()
 	return d.end(calls)
 }
 

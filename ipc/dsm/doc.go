@@ -21,7 +21,7 @@
 //
 // # Goroutines and locks
 //
-// Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, two for the
+// Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, three for the
 // lease, three per link, and one per object being registered. A temporary thread freezes each process. Service.mu
 // guards all state and is held from reading an event until the event is recorded. It is never held while freezing a
 // process or writing to a connection.

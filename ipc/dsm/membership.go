@@ -3,6 +3,7 @@ package dsm
 import (
 	"time"
 
+	"ssi/internal/expiry"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
@@ -13,15 +14,15 @@ const leasePoll = 10 * time.Millisecond
 // membership ties this node's copies of remote pages to its membership lease. After the lease, the cluster may declare
 // the node dead, and other nodes then write these pages. Service.mu guards it.
 type membership struct {
-	until  time.Duration   // the end of the lease, a sys.Boottime
-	expiry *time.Timer     // fires then
-	wake   sys.SignalTimer // continues this process then, should it be stopped
-	wakeAt time.Duration   // 0 if wake is not set
+	until  time.Duration // the end of the lease, a sys.Boottime
+	expiry *time.Timer   // fires then
+	wake   *expiry.Alarm // gives this process the CPU then
+	wakeAt time.Duration // 0 if wake is not set
 }
 
 func (m *membership) expired() bool { return sys.Boottime() >= m.until }
 
-// setWake sets or clears the timer that continues this process.
+// setWake sets or clears the alarm.
 func (m *membership) setWake(at time.Duration) {
 	if at != m.wakeAt && m.wake.Set(at) == nil {
 		m.wakeAt = at
@@ -41,6 +42,12 @@ func (s *Service) renewMembership(until time.Duration) {
 		}
 	}
 	s.membership.setWake(0)
+}
+
+func (s *Service) runAlarm() {
+	if err := s.membership.wake.Run(s.ctx); err != nil {
+		s.h.Log.Info("watching the lease without real-time priority", "op", "dsm", "err", err)
+	}
 }
 
 // watchMembership drops the copies of remote pages whenever the lease expires, until the service ends.

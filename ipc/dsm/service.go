@@ -15,6 +15,7 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
+	"ssi/internal/expiry"
 	"ssi/internal/futex"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -103,7 +104,7 @@ func New(h *iod.Host) (s *Service, err error) {
 	}
 	if err == nil {
 		s.membership.expiry = time.NewTimer(0)
-		s.membership.wake, err = sys.NewSignalTimer(unix.SIGCONT)
+		s.membership.wake, err = expiry.NewAlarm()
 	}
 	if err == nil {
 		err = cmp.Or(s.listen(s.timer), s.recover())
@@ -126,6 +127,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer stop()
 	s.tasks.Go(func() { s.h.FollowLease(s.ctx, s.renewMembership) })
 	s.tasks.Go(s.watchMembership)
+	s.tasks.Go(s.runAlarm)
 	s.settle()
 	s.tasks.Go(s.guardRecovered)
 	s.tasks.Go(s.serveFaults)
