@@ -127,7 +127,7 @@ If a running node is declared dead, the others refuse it until it rejoins. Requi
 		RunE: func(cmd *cobra.Command, args []string) error {
 			state := api.State(strings.ToUpper(args[1]))
 			if !slices.Contains(api.States(), state) {
-				return Usagef("%q is not a state; see clusternode_setstate --help", args[1])
+				return Usagef("%q is not a node state, such as UP or SHUTDOWN", args[1])
 			}
 			n, err := nodeArg(cmd.Context(), env, args[0])
 			if err != nil {

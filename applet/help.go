@@ -43,7 +43,7 @@ func ManualOf(cmd *cobra.Command) (exit [][2]string, seeAlso []string) {
 func writeHelp(w io.Writer, cmd *cobra.Command) {
 	fmt.Fprintf(w, "%s - %s\n\nUsage:\n  %s\n", commandName(cmd), cmd.Short, cmd.UseLine())
 	subs := visible(cmd)
-	if len(subs) > 0 {
+	if len(subs) > 0 && !strings.Contains(cmd.Use, " COMMAND") {
 		fmt.Fprintf(w, "  %s COMMAND …\n", cmd.CommandPath())
 	}
 	if cmd.Long != "" {

@@ -107,9 +107,13 @@ func classNodes(s *api.ClusterStatus, class string) ([]api.NodeInfo, error) {
 	slices.Sort(classes)
 	classes = slices.Compact(classes)
 	nodes = slices.DeleteFunc(nodes, func(n api.NodeInfo) bool { return !slices.Contains(n.Classes, class) })
+	if len(classes) == 0 {
+		return nil, errno.New(errno.NotFound, "", 0,
+			"no node that is UP is of class %q; set classes in ssi.toml", class)
+	}
 	if len(nodes) == 0 {
 		return nil, errno.New(errno.NotFound, "", 0, "no node that is UP is of class %q; the classes are: %s", class,
-			orDash(strings.Join(classes, " ")))
+			strings.Join(classes, " "))
 	}
 	return nodes, nil
 }

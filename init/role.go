@@ -57,7 +57,7 @@ func (r *role) start(exe string, more []string, now time.Time) (err error) {
 			const notRun = 126 << 8 // as a shell says it
 			r.release()
 			r.retry(now)
-			r.status, err = notRun, fmt.Errorf("start role %s: %s: %w", r.name, exe, err)
+			r.status, err = notRun, fmt.Errorf("start daemon %s: %s: %w", r.name, exe, err)
 		}
 	}()
 	files, env, err := r.prepare(r)

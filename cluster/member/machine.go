@@ -114,7 +114,7 @@ func (m *Machine) Apply(c Command, wall int64) ([]Transition, error) {
 			return nil, nil
 		}
 		if c.Incarnation != 0 && c.Incarnation != n.Incarnation {
-			return fail(errno.Stale, "the node was started anew meanwhile")
+			return fail(errno.Stale, "the node has restarted in the meantime")
 		}
 		if n.State == c.To {
 			return nil, nil

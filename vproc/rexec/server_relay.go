@@ -58,7 +58,8 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	defer cancel()
 	if err := r.open(ctx, req); err != nil {
 		if s.hasLeft(node) { // the caller need not try again
-			return errno.New(errno.NotFound, "", node, "left the cluster")
+			return errno.New(errno.NotFound, "", node,
+				"left the cluster or never joined it; `ssi cluster` lists the nodes")
 		}
 		return err
 	}
