@@ -223,7 +223,7 @@ func TestUpgradeInPlace(t *testing.T) {
 	switchTo("A", harness.Version+"A")
 	rolesRun(c, "A", 1, 2, 3)
 	switchTo("old", previous)
-	nobodyLeft(c)
+	expectStableMembership(c)
 }
 
 // worksWith checks common user operations from one node to another.

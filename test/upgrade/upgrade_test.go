@@ -127,8 +127,8 @@ while s.recv(1): s.send(b'x')"`)
 	return pauses
 }
 
-// nobodyLeft fails the test if a node has ever left the cluster, or if the leader is not the original one.
-func nobodyLeft(c *harness.Cluster) {
+// expectStableMembership fails the test if a node has ever left the cluster, or if the leader has changed.
+func expectStableMembership(c *harness.Cluster) {
 	c.T.Helper()
 	for _, tr := range c.History(1) {
 		if tr.To == api.KCleanup {
@@ -183,7 +183,7 @@ func TestRollingUpgrade(t *testing.T) {
 	c.Script(1, "kill "+pid)
 	rolesRun(c, "A", 2)
 	c.WaitSettled(3)
-	nobodyLeft(c)
+	expectStableMembership(c)
 	for _, role := range []string{"node", "cfs", "mount", "rexecd"} { // the new PID 1 has inherited all state
 		c.KillDaemon(3, role)
 	}
@@ -210,7 +210,7 @@ func TestUpgradeAmongServices(t *testing.T) {
 		t.Errorf("the service was process %s, and is %s", before, after)
 	}
 	testkit.Eventually(t, "both roles init have followed", func() bool { return strings.Count(c.ConsoleLog(1), "re-executed") == 2 })
-	nobodyLeft(c)
+	expectStableMembership(c)
 }
 
 // TestUpgradeOfFew upgrades a single node, whose PID 1 once fails to execute the binary, and a witness.
@@ -325,5 +325,5 @@ func TestUpgradeTimes(t *testing.T) {
 		t.Log(loaded(c, "0.01", func() { t.Log(c.Script(1, "ssi upgrade "+dir+"/"+letter+" | grep after")) }))
 		rolesRun(c, letter, 1, 2, 3)
 	}
-	nobodyLeft(c)
+	expectStableMembership(c)
 }
