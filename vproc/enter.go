@@ -64,7 +64,9 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 		if !ok {
 			return views, keeper.ErrLost
 		}
-		if err := procfs.Setup(log, keep); err != nil {
+		if err := procfs.Setup(log, keep); errors.Is(err, procfs.ErrNoView) {
+			return views, err // PID 1 restarts the daemon, and requests wait
+		} else if err != nil {
 			log.Error("cannot set up the clusterwide /proc; programs see only local processes",
 				"op", "view", "err", err)
 		} else if views.Users, err = procfs.View(keep); err != nil {

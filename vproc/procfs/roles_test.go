@@ -211,8 +211,8 @@ func spawnFails(log *slog.Logger) int {
 	if err != nil {
 		return fatal("namespace", err)
 	}
-	if err := setup(log, keep, 300*time.Millisecond); err == nil {
-		return fatal("setup without a role mount", errors.New("no error"))
+	if err := setup(log, keep, 300*time.Millisecond); !errors.Is(err, ErrNoView) {
+		return fatal("setup without a mount daemon did not return ErrNoView", err)
 	}
 	after, err := os.Readlink("/proc/thread-self/ns/mnt")
 	if err != nil || after != before {

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/ctxnode"
+	"ssi/internal/fuse"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
@@ -42,7 +43,7 @@ const (
 // are shared there (mount_namespaces(7)); mounts made in the view do not appear outside.
 //
 // With an error the thread is where it was, and processes created by it see their own
-// node only.
+// node only. ErrNoView means that the mount daemon is late, and that the caller should try again.
 func Setup(log *slog.Logger, keep *keeper.Client) error {
 	if err := setup(log, keep, setupWait); err != nil {
 		return err
@@ -112,7 +113,12 @@ func setup(log *slog.Logger, keep *keeper.Client, wait time.Duration) error {
 			return fmt.Errorf("view: %w", err)
 		}
 	}
-	return fmt.Errorf("view: the mount daemon did not provide /proc within %s; check that it is running", wait)
+	conn, mount, err := fuse.Make("ssi", fsName, 0, terms())
+	if err != nil {
+		return fmt.Errorf("view: FUSE is not available: %w", err)
+	}
+	_, _ = conn.Close(), mount.Close()
+	return fmt.Errorf("%w: the mount daemon did not provide /proc within %s", ErrNoView, wait)
 }
 
 // errUsed is the error of a file system that an earlier Setup mounted, which
@@ -127,7 +133,7 @@ func enter(view *os.File) error {
 	return nil
 }
 
-// ErrNoView is the error of InView before the first Setup.
+// ErrNoView reports that the view does not exist yet.
 var ErrNoView = errors.New("the clusterwide view is not ready")
 
 // View opens the view, for setns(2).
