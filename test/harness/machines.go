@@ -188,7 +188,8 @@ func (m *Machines) WaitState(on *vmtest.Machine, node int, state string) {
 func (m *Machines) WaitNetboot() {
 	m.T.Helper()
 	testkit.Eventually(m.T, "the first machine boots others", func() bool {
-		return strings.Contains(m.First.Console().Text(), "booting machines")
+		text := m.First.Console().Text()
+		return strings.Count(text, "booting machines") > strings.Count(text, "serve time to booting machines")
 	})
 }
 

@@ -23,8 +23,8 @@ type report struct {
 	steps []step
 	lines []string // the closing ones of go test
 
-	allowedSkips                      *regexp.Regexp // nil allows every skip
-	retries, expectedFailures, causes []string       // from test.label
+	allowedSkips                                  *regexp.Regexp // nil allows every skip
+	retries, expectedFailures, causes, violations []string       // from test.label
 }
 
 type test struct{ pkg, name string }
@@ -76,6 +76,10 @@ func (r *report) event(line string) bool {
 		t.said.WriteString(e.Output)
 		if strings.HasPrefix(e.Output, causePrefix) && len(r.causes) < maxMessages {
 			r.causes = append(r.causes, of.label(e.Output))
+		}
+		if strings.Contains(e.Output, violationMark) && len(r.violations) < maxMessages {
+			r.violations = append(r.violations, of.label(e.Output))
+			r.show(of.label(e.Output))
 		}
 		if f := strings.Fields(e.Output); e.Test == "" && len(f) > 1 && f[1] == e.Package &&
 			(f[0] == "ok" || f[0] == "FAIL") {
@@ -162,6 +166,7 @@ func (r *report) end() bool {
 	if !well {
 		r.section("Skipped for a missing prerequisite", forbidden)
 		r.errors(all)
+		r.section("Violations", r.violations)
 		r.section("Aborted CFS clusters", r.causes)
 		fmt.Fprintln(r.out, "FAIL")
 	}

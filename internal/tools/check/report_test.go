@@ -122,3 +122,17 @@ func TestMissingPrerequisite(t *testing.T) {
 		}
 	}
 }
+
+func TestViolationIsShownAtOnce(t *testing.T) {
+	var out strings.Builder
+	r := newReport(&out)
+	const line = "a_test.go:1: 12:00 VIOLATION: stale read"
+	feed(r, "TestFaults", line+"\n", "run")
+	if !strings.Contains(out.String(), line) {
+		t.Errorf("while the test runs: %q", out.String())
+	}
+	r.step(step{name: "faults", err: errors.New("exit status 1")})
+	if r.end(); !strings.Contains(out.String(), "Violations:\n  ssi/a TestFaults: "+line) {
+		t.Errorf("at the end: %q", out.String())
+	}
+}

@@ -17,6 +17,9 @@ const (
 // line, so go test may attribute it to any test of the package, or to none.
 const causePrefix = "cfstest: "
 
+// violationMark is in each line in which the fault test reports wrong data. That test continues for up to an hour.
+const violationMark = " VIOLATION: "
+
 // summarize returns the messages of t.Error, t.Fatal and t.Log in a test's output, with their continuation lines.
 func summarize(output string) string {
 	start := regexp.MustCompile(`^( +)\w+\.go:\d+: `)
