@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/iod"
+	"ssi/internal/call"
 	"ssi/internal/futex"
 	"ssi/internal/special"
 	"ssi/ipc"
@@ -52,6 +53,8 @@ func assembleIOD(h *iod.Host) []iod.Part {
 
 	h.API.Handle(special.MethodWake, special.Serve(func(_ context.Context, w futex.Word) error { return w.Wake() }))
 	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, unix.MADV_WIPEONFORK, postcopy.WipeOnFork)
+	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, call.GuardInstall, postcopy.InstallGuard)
+	h.Calls.Handle(unix.SYS_PROCESS_MADVISE, postcopy.InstallGuard)
 	ipc.Register(h)
 	return parts
 }

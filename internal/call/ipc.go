@@ -37,6 +37,9 @@ const (
 	MappedLink = "/run/ssi/mapped"
 )
 
+// GuardInstall is MADV_GUARD_INSTALL of madvise(2).
+const GuardInstall = 102
+
 // OtherAddresses is the sizes of the addresses of netlink, IPv4 and IPv6.
 func OtherAddresses() []uint32 {
 	return []uint32{unix.SizeofSockaddrNetlink, unix.SizeofSockaddrInet4, unix.SizeofSockaddrInet6}
@@ -94,7 +97,8 @@ func IPC() []Call {
 		of(Address, "bind", 49), always("listen", 50), of(Mapping, "mmap", MmapX64),
 		always("remap_file_pages", 216),
 		{Name: "madvise", X64: 28, I386: -1, Class: Command, PID: 2,
-			Commands: []uint32{unix.MADV_REMOVE, unix.MADV_WIPEONFORK}},
+			Commands: []uint32{unix.MADV_REMOVE, unix.MADV_WIPEONFORK, GuardInstall}},
+		{Name: "process_madvise", X64: 440, I386: -1, Class: Command, PID: 3, Commands: []uint32{GuardInstall}},
 		{Name: "mmap2", X64: -1, I386: Mmap32 - Base32, Class: Mapping},
 		{Name: "old_mmap", X64: -1, I386: OldMmap32 - Base32, Class: Always},
 		{Name: "shmat32", X64: -1, I386: Shmat32 - Base32, Class: Always},

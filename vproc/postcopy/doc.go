@@ -16,7 +16,7 @@
 // from reading an event until the event is recorded. Service.mu is a leaf lock.
 //
 // A Pull fails after Patience without a page. It allows maxSpaces address spaces and maxAsked requests in flight. The
-// kernel does not order events from different threads (see window) or report new guard regions; see also WipeOnFork.
+// kernel does not order events from different threads (see window) and omits some (InstallGuard, WipeOnFork).
 // Core dumps and readers of proc_pid_mem(5) do not wait for missing pages. A child's userfaultfd is not stored until a
 // few system calls after the fork.
 //

@@ -32,6 +32,11 @@ func servedAreas(pid int) (areas [][2]uint64) {
 	return areas
 }
 
+// isServed reports whether any of the servedAreas overlaps a range.
+func isServed(pid int, start, end uint64) bool {
+	return slices.ContainsFunc(servedAreas(pid), func(a [2]uint64) bool { return a[0] < end && start < a[1] })
+}
+
 // Await waits until a process has all its pages, for Patience at most. Any process of root may.
 func Await(ctx context.Context, pid int) { awaitRange(ctx, pid, 0, math.MaxUint64) }
 
@@ -55,7 +60,7 @@ func awaitRange(ctx context.Context, pid int, start, end uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
 	for range retry.Until(ctx, 2*time.Millisecond, 200*time.Millisecond) {
-		if !slices.ContainsFunc(servedAreas(pid), func(a [2]uint64) bool { return a[0] < end && start < a[1] }) {
+		if !isServed(pid, start, end) {
 			return true
 		}
 	}

@@ -95,6 +95,7 @@ func (p *Pull) keep(s *space) (err error) {
 func (p *Pull) start() {
 	p.s.mu.Lock()
 	p.s.pulls[p] = true
+	p.s.publishIdle()
 	p.s.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,6 +131,7 @@ func (p *Pull) run() {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	delete(p.s.pulls, p)
+	p.s.publishIdle()
 }
 
 // close leaves what there still is on the shelf.

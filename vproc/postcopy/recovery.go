@@ -42,5 +42,8 @@ func (s *Service) Recover(keep *keeper.Client) (err error) {
 		p.abandon()
 		p.start()
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.publishIdle()
 	return errors.Join(err, failed)
 }
