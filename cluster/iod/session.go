@@ -19,3 +19,16 @@ func (h *Host) Session(n id.Node) (s Session, known bool) {
 	}
 	return s, h.plan.Peers != nil
 }
+
+// Epoch returns the epoch of the membership on which Session is based, or 0 if none is known.
+func (h *Host) Epoch() id.Epoch {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.plan.Epoch
+}
+
+// OwnSession returns a session that changes only when this node rejoins after it was declared dead.
+func (h *Host) OwnSession() (s Session, known bool) {
+	s.Own = h.incarnation()
+	return s, s.Own != 0
+}

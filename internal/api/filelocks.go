@@ -17,3 +17,7 @@ type FileLock struct {
 	Inode   uint64 `json:"inode"`
 	Waiting bool   `json:"waiting,omitempty"`
 }
+
+// MethodEnforceClaims returns when the holders of the locks in /dev/shm that are published as lost can no longer
+// change files on CFS: nothing → nothing; root. The cfs daemon serves it.
+const MethodEnforceClaims = "ssi.cfsd.EnforceClaims"

@@ -26,6 +26,7 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	if homeOf(r.Node) != 0 && r.Op != fuse.Flush {
 		r.Detach()
 	}
+	defer s.beginChange(q.changesFile())()
 	err := q.checkHolder()
 	if err == nil {
 		err = q.dispatch()

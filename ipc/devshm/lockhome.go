@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/lock"
+	"ssi/cluster/ics"
 	"ssi/internal/api"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
@@ -45,6 +46,7 @@ func (s *Server) restoreLocks() {
 	s.epoch.Store(uint64(now.Nano()))
 	table := &lockTable{session: s.host.Session, withFile: s.withLockedFile}
 	s.owners.summarize = s.summarizeClaims
+	s.host.Transport.Handle(methodFence, ics.Unary(s.fenceHolders))
 	err := errors.Join(openJournal(s.host.Keep, keptLocks, table.restore),
 		openJournal(s.host.Keep, keptOwners, s.owners.restore))
 	if s.legacy = errors.Is(err, fs.ErrNotExist); s.legacy {
@@ -93,7 +95,11 @@ func (s *Server) fileLocks(context.Context, struct{}) (all api.FileLocks, _ erro
 func (s *Server) serveLock(ctx context.Context, from id.Node, r *Request, blocking func()) *Reply {
 	reply, node, l := &Reply{}, r.GetNode(), r.GetLock().of(from)
 	var err error
+	if s.locks != nil && l.Type != lock.Unlock {
+		err = s.awaitFence(ctx, node, blocking)
+	}
 	switch op := fuse.Op(r.GetOp()); {
+	case err != nil:
 	case s.locks == nil:
 		err = unix.ENOLCK
 	case l.Type > lock.Write, l.Start > l.End, l.End > math.MaxInt64:

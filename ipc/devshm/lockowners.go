@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 
@@ -35,7 +36,7 @@ type lockOwners struct {
 	saved  *journal.Table
 	claims map[uint64][]*claimState // by file
 
-	// summarize returns what other daemons must know about the claims on a file of another node.
+	// summarize returns what other daemons must know about the claims on a file.
 	summarize func(node uint64, claims []*claimState) holder.Claim
 	published map[uint64]holder.Claim // by file
 }
@@ -82,7 +83,7 @@ func (o *lockOwners) publishAll() (err error) {
 // publish updates the published claim of a file. o.mu is held.
 func (o *lockOwners) publish(node uint64) error {
 	old, had := o.published[node]
-	if homeOf(node) == 0 || len(o.claims[node]) == 0 {
+	if len(o.claims[node]) == 0 {
 		delete(o.published, node)
 	} else if now := o.summarize(node, o.claims[node]); now == old {
 		return nil
@@ -134,16 +135,17 @@ func (o *lockOwners) has(node uint64, match func(claim) bool) bool {
 	return slices.ContainsFunc(o.claims[node], func(c *claimState) bool { return match(c.claim) })
 }
 
-// foreignFiles returns the files of other nodes that have claims.
-func (o *lockOwners) foreignFiles() (nodes []uint64) {
+// files returns the files that have claims.
+func (o *lockOwners) files() []uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for node := range o.claims {
-		if homeOf(node) != 0 {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes
+	return slices.Collect(maps.Keys(o.claims))
+}
+
+func (o *lockOwners) empty() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.claims) == 0
 }
 
 // withdraw calls unlock if an owner has claims on a file, and removes them if that succeeds. A claim remains if

@@ -1,7 +1,6 @@
 package devshm
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -36,7 +35,7 @@ func (q request) lock() error {
 	who := lockOwner{in.Owner, in.Flock}
 	l := lock.Lock{Owner: in.Owner, Start: in.Lock.Start, End: in.Lock.End, PID: in.Lock.PID,
 		Type: typeOf(in.Lock.Type), Flock: in.Flock}
-	session, known := q.s.host.Session(cmp.Or(homeOf(q.Node), q.s.host.Self))
+	session, known := q.s.lockSession(q.Node)
 	switch {
 	case !known, q.s.lostLocks(q.Node):
 		return unix.EIO

@@ -8,6 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/holder"
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/internal/fuse"
 	"ssi/internal/retry"
 )
@@ -15,20 +17,26 @@ import (
 // rejoinTime is how long a change by a lock holder waits on a fenced node before it fails.
 const rejoinTime = 10 * time.Second
 
+// lockSession returns the session on which the locks of a file depend. Even a lock on a file of this node ends when
+// the node is declared dead, because the others may then reuse the name.
+func (s *Server) lockSession(node uint64) (_ iod.Session, known bool) {
+	if homeOf(node) == 0 {
+		return s.host.OwnSession()
+	}
+	return s.host.Session(homeOf(node))
+}
+
 // lostLocks reports whether the home of a file may have given away locks of this node, because one of the two was
 // declared dead. The file is then unusable here until the descriptors that held locks are closed.
 func (s *Server) lostLocks(node uint64) bool {
-	if homeOf(node) == 0 {
-		return false
-	}
-	now, _ := s.host.Session(homeOf(node)) // an unknown session equals no claim's
+	now, _ := s.lockSession(node) // an unknown session equals no claim's
 	return s.owners.has(node, func(c claim) bool { return c.Session != now })
 }
 
 // summarizeClaims implements lockOwners.summarize.
 func (s *Server) summarizeClaims(node uint64, claims []*claimState) holder.Claim {
 	summary := holder.Claim{File: s.identity(node), Incarnation: uint64(claims[0].Session.Own)}
-	now, known := s.host.Session(homeOf(node))
+	now, known := s.lockSession(node)
 	if known && slices.ContainsFunc(claims, func(c *claimState) bool { return c.Session != now }) {
 		summary.Incarnation = 0
 	}
@@ -41,12 +49,13 @@ func (s *Server) identity(node uint64) holder.File {
 
 // mayHaveLostLocks reports whether any lock of this node, in /dev/shm or on CFS, is lost or in doubt.
 func (s *Server) mayHaveLostLocks() bool {
-	return holder.Listed() || slices.ContainsFunc(s.owners.foreignFiles(), s.lostLocks)
+	return holder.Listed() || slices.ContainsFunc(s.owners.files(), s.lostLocks)
 }
 
 // excludeMappers precedes each request of another node for a file of this one. Mappings at the home are the kernel's
 // own, so only killing stops the stores of a process that has lost a lock.
 func (s *Server) excludeMappers(ctx context.Context, op fuse.Op, node uint64) error {
+	s.fence.require(ics.Caller(ctx).Epoch) // the caller may give the file the name of one that has ended
 	if op != fuse.Read && op != fuse.Write && op != opShare || !s.mayHaveLostLocks() {
 		return nil
 	}
@@ -58,15 +67,20 @@ func (s *Server) excludeMappers(ctx context.Context, op fuse.Op, node uint64) er
 	return err
 }
 
-// holds reports whether the caller or an ancestor has a file open that matches, among the files of other nodes on
-// which this node has requested locks. It also returns true if that cannot be determined.
-func (q request) holds(match func(node uint64) bool) bool {
-	var sets []holder.Set
-	for _, node := range q.s.owners.foreignFiles() {
+// holderSets returns the holders of the files that have claims and match.
+func (s *Server) holderSets(match func(node uint64) bool) (sets []holder.Set) {
+	for _, node := range s.owners.files() {
 		if match(node) {
-			sets = append(sets, holder.Set{File: q.s.identity(node)})
+			sets = append(sets, holder.Set{File: s.identity(node)})
 		}
 	}
+	return sets
+}
+
+// holds reports whether the caller or an ancestor has a file open that matches, among the files on which this node
+// has requested locks. It also returns true if that cannot be determined.
+func (q request) holds(match func(node uint64) bool) bool {
+	sets := q.s.holderSets(match)
 	if len(sets) == 0 {
 		return false
 	}
@@ -75,12 +89,18 @@ func (q request) holds(match func(node uint64) bool) bool {
 	return is || err != nil
 }
 
-// checkHolder fails with EIO if the request would change any file for a process that may have lost a lock.
-func (q request) checkHolder() error {
+func (q request) changesFile() bool {
 	switch q.Op {
 	case fuse.Write, fuse.Fallocate, fuse.CopyFileRange, fuse.Setattr, fuse.Setxattr, fuse.Removexattr, fuse.Create,
 		fuse.Mknod, fuse.Mkdir, fuse.Symlink, fuse.Link, fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2:
-	default:
+		return true
+	}
+	return false
+}
+
+// checkHolder fails with EIO if the request would change any file for a process that may have lost a lock.
+func (q request) checkHolder() error {
+	if !q.changesFile() {
 		return nil
 	}
 	if q.holds(func(uint64) bool { return !q.s.host.Serves() }) && !q.awaitCluster() || q.holds(q.s.lostLocks) {

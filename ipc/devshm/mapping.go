@@ -64,7 +64,13 @@ func announced() (uint64, error) {
 
 // mmap handles mmap(2) with MAP_SHARED. If the kernel goes on with it for a file of another node, that is ENODEV.
 func (s *Server) mmap(ctx context.Context, c *gate.Call) {
-	if node, ok := s.nodeAt(descriptorLink(c.TID, c.Int(4))); !ok || s.pages.Pass(c, s.keyOf(node)) {
+	node, ok := s.nodeAt(descriptorLink(c.TID, c.Int(4)))
+	defer s.beginChange(ok)()
+	if ok && !s.admitMapper(c.TID, c.Int(4)) {
+		c.Fail(unix.EIO)
+		return
+	}
+	if !ok || s.pages.Pass(c, s.keyOf(node)) {
 		return // without a copy of the descriptor, whose close would cost a Flush
 	}
 	node, flags, ok := s.mapped(c)
@@ -111,6 +117,11 @@ func (s *Server) mmap32(ctx context.Context, c *gate.Call) {
 		flags, fd = int32(binary.NativeEndian.Uint32(args[12:])), int32(binary.NativeEndian.Uint32(args[16:]))
 	}
 	if node, ok := s.nodeAt(descriptorLink(c.TID, fd)); ok && homeOf(node) == 0 && flags&unix.MAP_ANONYMOUS == 0 {
+		defer s.beginChange(true)()
+		if flags&unix.MAP_SHARED != 0 && !s.admitMapper(c.TID, fd) {
+			c.Fail(unix.EIO)
+			return
+		}
 		s.pages.PassExclusive(ctx, c, s.keyOf(node), unix.ENODEV)
 	}
 }

@@ -54,6 +54,7 @@ type Server struct {
 
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners
+	fence   lockFence
 	epoch   atomic.Uint64 // see Request.Epoch
 	handles atomic.Uint32
 
