@@ -101,6 +101,15 @@ func (d *daemon) lostClaims() (lost []holder.Set, _ error) {
 	return lost, err
 }
 
+// enforceClaims serves api.MethodEnforceClaims.
+func (d *daemon) enforceClaims(ctx context.Context, _ struct{}) (_ struct{}, err error) {
+	_, mounts := d.running()
+	for _, m := range mounts {
+		err = errors.Join(err, m.client.EnforceLostLocks(ctx))
+	}
+	return struct{}{}, err
+}
+
 // Session names the session of a node with a server of this node.
 type Session struct {
 	Name string  `json:"name"` // of the file system

@@ -227,6 +227,7 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodDismiss, api.Limited(true, api.Answers(d.dismiss)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
 	s.Handle(api.MethodFileLocks, api.Limited(true, api.Answers(d.fileLocks)))
+	s.Handle(api.MethodEnforceClaims, api.Limited(true, api.Answers(d.enforceClaims)))
 	s.Handle(methodSnapshot, api.Limited(true, api.With(d.snapshot)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))
 	return s

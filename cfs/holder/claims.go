@@ -15,8 +15,8 @@ const (
 	claimName = "%d-%d-%d"
 )
 
-// Claim says that processes of this node may hold locks on a file outside CFS that another node has granted. It is
-// published before the lock is requested, so CFS can tell that the lock is lost without help from another daemon.
+// Claim says that processes of this node may hold locks on a file outside CFS. It is published before the lock is
+// requested, so CFS can tell that the lock is lost without help from another daemon.
 type Claim struct {
 	File File
 	// Incarnation is that of this node at the time of the request, or 0 if the locks are known to be lost.
