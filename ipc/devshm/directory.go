@@ -10,9 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"ssi/cluster/iod"
 	"ssi/internal/fuse"
-	"ssi/internal/id"
 	"ssi/ipc/names"
 )
 
@@ -28,7 +26,7 @@ func (s *Server) elsewhere(found names.Found) *Attr {
 
 // find is the file of a name: this node's, if it has one.
 func (q request) find(dir uint64, name string) (*Attr, error) {
-	a, err := q.s.tmpfs.lookup(dir, name)
+	a, err := q.findHere(dir, name)
 	if dir != fuse.Root || !errors.Is(err, unix.ENOENT) {
 		return a, err
 	}
@@ -38,7 +36,7 @@ func (q request) find(dir uint64, name string) (*Attr, error) {
 		return nil, unix.EIO
 	}
 	if a = q.s.elsewhere(found); a == nil {
-		return q.s.tmpfs.lookup(dir, name)
+		return q.findHere(dir, name)
 	}
 	return a, nil
 }
@@ -110,6 +108,9 @@ func (q request) create(o owner) error {
 		if theirs != nil {
 			return taken
 		}
+		if err := q.checkShared(q.Node, q.Name); err != nil {
+			return err
+		}
 		name = q.Name
 	}
 	file, a, err := q.s.tmpfs.create(q.Node, name, o)
@@ -172,6 +173,9 @@ func (q request) rename() error {
 	case apart && to.Flags&unix.RENAME_NOREPLACE != 0:
 		return unix.EEXIST
 	}
+	if err := q.checkNewName(moved.GetNode(), to.Node, q.Name2); err != nil {
+		return err
+	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
 		Name2: []byte(q.Name2), Flags: to.Flags})
 	if err == nil && home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
@@ -199,6 +203,9 @@ func (q request) link() error {
 	defer release()
 	if _, err := q.s.tmpfs.lookup(q.Node, q.Name); theirs != nil || err == nil {
 		return unix.EEXIST
+	}
+	if err := q.checkNewName(node, q.Node, q.Name); err != nil {
+		return err
 	}
 	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name)})
 	if err == nil {
@@ -255,12 +262,9 @@ func (q request) listing() (all []*Name, err error) {
 		}
 	}
 	if q.Node == fuse.Root {
-		theirs, err := iod.All(q.s.host, func(n id.Node) (*Reply, error) {
-			reply := &Reply{}
-			return reply, q.s.host.Call(q.ctx, n, methodDo, &Request{Op: uint32(fuse.Readdir)}, reply)
-		})
+		theirs, err := q.s.askOthers(q.ctx, &Request{Op: uint32(fuse.Readdir)})
 		if err != nil {
-			return nil, unix.EIO
+			return nil, err
 		}
 		for _, reply := range theirs {
 			all = append(all, reply.GetNames()...)

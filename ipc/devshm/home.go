@@ -85,9 +85,12 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	op, life := fuse.Op(r.GetOp()), s.host.Life(ics.Caller(ctx).Node)
 	fail := func(e error) (*Reply, error) { return &Reply{Errno: uint32(sys.Errno(e))}, nil }
 	switch {
+	case op == opLocalName:
+		return s.serveLocalName(string(r.GetName())), nil
 	case s.serves.Err() != nil:
 		return fail(unix.ESTALE)
 	case op == opGrown && homeOf(r.GetNode()) == ics.Caller(ctx).Node:
+		defer s.noteResized(r.GetNode())
 		return fail(s.raiseSize(ctx, r.GetNode(), r.GetSize()))
 	case op == fuse.Readdir:
 		return &Reply{Names: s.listShared()}, nil

@@ -140,7 +140,11 @@ func (s *Server) entry(a *Attr) *fuse.Entry {
 
 func (q request) attributes() error {
 	r := &Request{Op: uint32(fuse.Getattr), Node: q.Node}
-	if q.Op == fuse.Setattr {
+	if q.Op == fuse.Setattr && q.UID == 0 && q.GID == notifyGID {
+		if !q.s.beginTouch(q.PID) {
+			return unix.EPERM
+		}
+	} else if q.Op == fuse.Setattr {
 		in := q.SetattrIn()
 		r.Op, r.Flags, r.Size = uint32(fuse.Setattr), in.Set, in.Size
 		r.Attr = &Attr{Mode: in.Mode, Uid: in.UID, Gid: in.GID, Atime: timeOf(in.Atime), Mtime: timeOf(in.Mtime)}

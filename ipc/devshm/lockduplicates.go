@@ -2,8 +2,6 @@ package devshm
 
 import (
 	"context"
-	"os"
-	"strings"
 
 	"ssi/cluster/iod"
 	"ssi/internal/fuse"
@@ -31,18 +29,8 @@ func (s *Server) findDuplicates(ctx context.Context) (names []string, _ error) {
 
 // nameAmong returns the one of names in the root that leads to a file, or "".
 func (t *tmpfs) nameAmong(node uint64, names []string) string {
-	if len(names) == 0 {
-		return ""
-	}
-	var path string
-	_ = t.with(node, func(fd int) (err error) { // a file that is gone has no name
-		path, err = os.Readlink(pathOf(fd))
-		return err
-	})
-	root, _ := os.Readlink(pathOf(t.root)) // the directory is open
-	path = strings.TrimPrefix(strings.TrimPrefix(path, root), "/")
 	for _, name := range names {
-		if t.shared(name).GetNode() == node || strings.HasPrefix(path, name+"/") {
+		if t.shared(name).GetNode() == node {
 			return name
 		}
 	}

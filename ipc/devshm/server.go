@@ -48,9 +48,10 @@ type Server struct {
 	legacy  bool   // the mount was made by a release without cluster-wide locks, ACLs and short inode numbers
 	life    uint64 // in the upper half of the handles that this role gives out
 	// serves ends with the file system; its cause is why there is none.
-	serves  context.Context
-	end     context.CancelCauseFunc
-	changed chan string // names that other nodes have changed
+	serves   context.Context
+	end      context.CancelCauseFunc
+	changed  chan string   // names that other nodes have changed
+	notifies chan struct{} // of capacity 1: resized has grown
 
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners
@@ -72,6 +73,9 @@ type Server struct {
 	listings map[uint64][]*Name // of open directories, by handle
 	nodes    map[uint64]uint64  // node IDs that the kernel knows, by inode number
 	sizes    map[uint64]uint64  // that the kernel has at least, by node ID
+	checked  map[string]checked // node-local names in the root
+	resized  map[uint64]bool    // files that await IN_MODIFY
+	touching touchCall
 }
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
@@ -80,7 +84,8 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
 		changed: make(chan string, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
-		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}}
+		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}, checked: map[string]checked{},
+		resized: map[uint64]bool{}, notifies: make(chan struct{}, 1)}
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {
@@ -205,6 +210,7 @@ func (s *Server) run(ctx context.Context) error {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { s.notifyWatchers(ctx) })
 	wg.Go(func() { s.findOpeners(ctx) })
 	wg.Go(func() { s.serveGuard(ctx) })
 	wg.Go(func() { s.sweep(ctx) })

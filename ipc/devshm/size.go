@@ -47,6 +47,7 @@ func (s *Server) reportSize(ctx context.Context, from id.Node, node, size uint64
 	openers, changed := s.held.uninformed(s.host.Life(from), node, size)
 	if changed && from != s.host.Self {
 		s.held.visit(node) // it may have been opened meanwhile
+		defer s.noteResized(node)
 		if err := s.raiseSize(ctx, node, size); err != nil && !errors.Is(err, dsm.ErrLost) {
 			return err
 		}
@@ -79,6 +80,9 @@ func (s *Server) sendSize(ctx context.Context, node, size uint64, openers []cont
 // raiseSize makes the kernel's size of a file at least size, by storing its last byte in the page cache. A size that
 // is too large only causes a short read. A request that calls it must be detached.
 func (s *Server) raiseSize(ctx context.Context, node, size uint64) (err error) {
+	if err := s.awaitTouch(ctx, node); err != nil {
+		return err
+	}
 	if size == 0 || !s.conn.Knows(node) { // Knows also voids the attributes in answers that are under way
 		return nil
 	}

@@ -38,6 +38,9 @@ os.pwritev(f, [b"3\n"], 0, os.RWF_APPEND)'; cat /dev/shm/log; rm /dev/shm/log`, 
 		c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/own; mkdir dir; touch dir/file all; onnode 2 ls; onnode 2 localview ls /dev/shm; ls
 rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	})
+	c.Subtest("name conflicts", shmNameConflicts)
+	c.Subtest("watched appends", shmWatchedAppends)
+	c.Subtest("size during events", shmSizeDuringEvents)
 	c.Subtest("roles die", shmRolesDie)
 	c.Subtest("locks outlive daemons", shmLocksOutliveDaemons)
 	c.Subtest("a lock holder is cut off", shmLockHolderCutOff)
