@@ -63,7 +63,7 @@ func (r *Root) wire() {
 		Cluster: r.Cluster, Daemon: r.Role, Supervisor: r.supervisor, Users: r.users, StateDir: r.StateDir,
 		Unreserve: r.storage.Unreserve,
 	}
-	guards := &mounts.Guards{Daemon: r.Role, Flusher: r.flusher, Users: r.users, Log: r.Log, Load: r.Load}
+	guards := &mounts.Guards{Daemon: r.Role, Users: r.users, Log: r.Log, Load: r.Load}
 	nfs := &mounts.NFSDisks{
 		Cluster: r.Cluster, Network: r.network, Users: r.users, Log: r.Log, StateDir: r.StateDir, Memory: r.Memory,
 	}

@@ -61,11 +61,3 @@ func (d *initd) handOver() {
 	}
 	_ = os.Remove(keeper.HandOverMark)
 }
-
-// checkSyncListener runs before PID 1 executes another program. It closes the sync listener of CFS unless the cfs
-// daemon of that program has shown, during its trial, that it serves one. Otherwise sync(2) would wait for ever.
-func (d *initd) checkSyncListener() {
-	if mark, err := os.Stat(keeper.SyncHookMark); err != nil || mark.Size() == 0 || d.trial.roles == nil {
-		d.store.drop(keeper.CFSSyncListener)
-	}
-}

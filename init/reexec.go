@@ -67,7 +67,6 @@ func (d *initd) reexec() {
 	links := d.pauseLinks()
 	err := errors.New("the machine is shutting down")
 	if d.ending == 0 {
-		d.checkSyncListener()
 		err = d.execute()
 	}
 	for _, l := range links {

@@ -38,7 +38,6 @@ func (d *initd) widenTrial() {
 	}
 	t.until = time.Now().Add(keeper.TrialTime)
 	t.late = fmt.Sprintf("its daemons did not answer within %v", keeper.TrialTime)
-	_ = unix.Truncate(keeper.SyncHookMark, 0) // see checkSyncListener; a node without CFS has none
 	for _, r := range d.roles {
 		isService := slices.ContainsFunc(d.o.Services, func(s Service) bool { return s.Name == r.name })
 		switch {

@@ -16,7 +16,8 @@
 // a socketpair.
 //
 // PID 1 also stores the connections, so that a restarted cfs daemon can shut them down. The descriptors of a killed
-// daemon may stay open until then, which would leave its peers waiting.
+// daemon may stay open until then, which would leave its peers waiting. The listeners that delay sync(2) and
+// umount(2) are stored with them (listeners.go).
 //
 // # Leases
 //
@@ -32,7 +33,8 @@
 // # Goroutines and locks
 //
 // Run starts one goroutine that applies the plan, one for the lease's alarm, and one for each call, client, server,
-// departing client and served connection. It waits up to endTime for all of them. Control starts no goroutines.
+// listener, departing client and served connection. It waits up to endTime for all of them. Control.Recall starts
+// one per file system and waits for them. listeners.mu is acquired before all other locks.
 // daemon.mu, daemon.heeding and Control.mu are never held across a call to another node. daemon.heeding is acquired
 // before daemon.mu.
 //

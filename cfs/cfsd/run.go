@@ -46,6 +46,8 @@ type daemon struct {
 	claimsFailed atomic.Bool
 	wake         *expiry.Alarm // see readLease
 
+	listeners listeners
+
 	heeding sync.Mutex // no older plan follows a newer one
 
 	mu      sync.Mutex
@@ -89,7 +91,7 @@ func run(log *slog.Logger, stateDir string) error {
 		return err
 	}
 	l, err := d.keep.Listen("cfs", "unix", socket)
-	if err = errors.Join(err, d.keep.Replace("connections of cfs", d.shelf, hangUp), d.heed()); err != nil {
+	if err = errors.Join(err, d.keep.Replace("connections of cfs", d.shelf, d.inherit), d.heed()); err != nil {
 		return err
 	}
 	d.follow()
@@ -99,7 +101,8 @@ func run(log *slog.Logger, stateDir string) error {
 			log.Info("watching the lease without real-time priority", "op", "cfs", "err", err)
 		}
 	})
-	calls := d.server()
+	d.resumeListeners(watching)
+	calls := d.server(watching)
 	d.wg.Go(func() {
 		if err := calls.Serve(l.(*net.UnixListener)); err != nil {
 			log.Error("cannot accept requests from the node daemon", "op", "cfs", "err", err)
@@ -215,13 +218,17 @@ func (d *daemon) evict(e *export, plan Plan) {
 	}
 }
 
-// server answers the node daemon.
-func (d *daemon) server() *api.Server {
+// server answers the node daemon. Guards are served until life ends.
+func (d *daemon) server(life context.Context) *api.Server {
 	s := api.NewServer(d.log)
 	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
 	s.Handle(methodFollow, api.Limited(true, api.Answers(d.followNow)))
 	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
-	s.Handle(methodSync, syncHandler(d.sync))
+	s.Handle(methodSync, syncHandler(d.serveSync))
+	s.Handle(methodAlone, api.Limited(true,
+		api.Answers(func(_ context.Context, p syncParams) (bool, error) { return d.alone(p.Name), nil })))
+	s.Handle(methodGuard, api.Limited(true,
+		api.Answers(func(_ context.Context, p guardParams) (bool, error) { return d.guard(life, p) })))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodTroubles, api.Limited(true, api.Answers(d.troubles)))
 	s.Handle(methodDismiss, api.Limited(true, api.Answers(d.dismiss)))
@@ -242,7 +249,8 @@ func (d *daemon) end(calls *api.Server) (err error) {
 			leaving.Go(func() { d.leave(m) })
 		}
 		leaving.Wait()
-		err = errors.Join(d.keep.Drop(keeper.CFSSyncListener), d.keep.Drop(keeper.CFSPlan))
+		d.listeners.drop(func(string, *listener) bool { return true })
+		err = d.keep.Drop(keeper.CFSPlan)
 	}
 	for _, m := range mounts {
 		m.stop()

@@ -113,7 +113,7 @@ func (c *Client) checkpoint() {
 		c.syncing = false
 		if reply.Errno != 0 && reply.Errno != errRestart && c.answered > 0 {
 			// The disk has failed and will never store these changes. The next sync reports the error.
-			c.writeError = reply.Errno
+			c.recordFailure(reply.Errno)
 			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
 		}
 		c.changed.wake()
@@ -230,7 +230,7 @@ func (c *Client) discardLog() {
 			continue
 		}
 		r := ch.request()
-		c.writeError = unix.EIO
+		c.recordFailure(unix.EIO)
 		if i >= c.answered {
 			c.completeChange(ch, &rpc.Reply{Errno: unix.EIO})
 		}

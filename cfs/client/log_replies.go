@@ -47,7 +47,7 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		r := ch.request()
 		c.config.Log.Warn("asynchronous change failed", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
 		c.failChange(r, e)
-		c.writeError = e
+		c.recordFailure(e)
 	}
 }
 
@@ -63,7 +63,7 @@ func (c *Client) handleReplayReply(reply *rpc.Reply) {
 	binary.BigEndian.PutUint16(c.unstable[i].record[offErrno:], uint16(reply.Errno))
 	c.config.Log.Warn("change lost in replay", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
 	c.failChange(r, unix.EIO)
-	c.writeError = unix.EIO
+	c.recordFailure(unix.EIO)
 }
 
 func (c *Client) completeChange(ch *change, reply *rpc.Reply) {

@@ -37,6 +37,7 @@ const (
 	keyLocks    = 'l' // node ID: the inode's locks
 	keyBacking  = 'b' // node ID: a savedBacking
 	keyWBHandle = 'h' // file handle: openFile.wbHandle
+	keyFailure  = 'F' // 0: a savedFailure
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
 
@@ -154,6 +155,9 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
 	c.probed = len(entries[keyProbed]) > 0
 	c.stacksUsable.Store(c.probed)
+	for _, e := range entries[keyFailure] {
+		wire.Decode(e[1], &c.failure)
+	}
 	backings := map[uint64]savedBacking{}
 	for _, e := range entries[keyBacking] {
 		var saved savedBacking

@@ -15,6 +15,7 @@ import (
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 )
 
 const (
@@ -29,8 +30,34 @@ const (
 
 // syncState is the state behind sync(2) and syncfs(2).
 type syncState struct {
-	syncHook   *synchook.Hook // nil without Config.HookSync
-	writeError unix.Errno     // of a change that was lost or has failed since the last Syncfs
+	syncHook *synchook.Hook // nil without Config.HookSync
+	failure  savedFailure
+}
+
+// Failure describes a change that was lost or has failed after it was acknowledged. The zero value means none.
+type Failure struct {
+	At    time.Duration `json:"at"` // a sys.Boottime
+	Errno uint32        `json:"errno"`
+}
+
+// savedFailure is the latest Failure.
+type savedFailure struct {
+	Failure
+	Reported bool // by Syncfs
+}
+
+func (c *Client) recordFailure(e unix.Errno) {
+	c.failure = savedFailure{Failure: Failure{sys.Boottime(), uint32(e)}}
+	c.saveFailure()
+}
+
+func (c *Client) saveFailure() { c.saveState(stateKey(keyFailure, 0, ""), wire.Append(nil, c.failure)) }
+
+// LastFailure returns the latest Failure, even if Syncfs has reported it.
+func (c *Client) LastFailure() Failure {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.failure.Failure
 }
 
 // Flush returns when everything that programs on this node have written so far, also through mappings, is on the
@@ -55,8 +82,9 @@ func (c *Client) Syncfs(ctx context.Context) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e := c.writeError; e != 0 {
-		c.writeError = 0
+	if e := unix.Errno(c.failure.Errno); e != 0 && !c.failure.Reported {
+		c.failure.Reported = true
+		c.saveFailure()
 		return fmt.Errorf("sync %s: an earlier write has failed: %w", c.config.Name, e)
 	}
 	return nil

@@ -11,8 +11,8 @@
 // # Goroutines and locks
 //
 // Enforcer.Run starts one goroutine per pending mount or unmount, and one per guard. Nothing waits for them, because
-// the kernel may block them on an absent server. Guards.mu is taken before unmountGuard.serving. Enforcer.mu guards
-// the status and is a leaf lock.
+// the kernel may block them on an absent server. Guards.mu and Guards.mounting are never held together. Enforcer.mu
+// guards the status and is a leaf lock.
 //
 // # Limits
 //

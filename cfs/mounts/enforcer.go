@@ -164,7 +164,7 @@ func (e *Enforcer) reconcile(ctx context.Context) error {
 		disks.reconcileRemote(ctx)
 	} else {
 		for _, m := range planned { // the cfs daemon flushes at a shutdown, and then ends
-			e.Guards.remove(m.Name())
+			e.Guards.stop(m.Name())
 		}
 	}
 	here := append(candidates(mounted, root, e.Cluster.Self(), disks.local), served...)

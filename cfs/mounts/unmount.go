@@ -70,8 +70,10 @@ func (u *Unmounter) Unmount(ctx context.Context, tid int, path string, flags int
 	if err := u.checkIdle(ctx, m); err != nil {
 		return false, err
 	}
-	u.Guards.remove(m.Name())
 	defer u.Hurry() // restores the guard if the unmount fails
+	if err := u.Guards.remove(ctx, m.Name()); err != nil {
+		return false, err
+	}
 	if err := asThread(tid, func() error { return unix.Unmount(path, flags) }); err != nil {
 		return false, err
 	}

@@ -7,55 +7,76 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
-	"ssi/cfs/internal/supervise"
 	"ssi/cfs/synchook"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 )
 
 // guardSuffix ends the name of the mount point of an unmountGuard.
 const guardSuffix = ".umount"
 
 // unmountGuard delays umount(2) of a disk that this node serves until all nodes have flushed. It is for services,
-// whose system calls are not caught.
+// whose system calls are not caught. The node daemon mounts it, and the cfs daemon serves it.
 type unmountGuard struct {
 	mountID string // of the users' mount
 	stop    context.CancelFunc
-	serving sync.Mutex    // held while the guard can delay an unmount
 	ended   chan struct{} // closed when its mounts are gone
 }
 
 // Guards manages one unmountGuard for each disk that this node serves.
 type Guards struct {
-	Daemon  *cfsd.Control
-	Flusher *supervise.Flusher
-	Users   *Namespace
-	Log     *slog.Logger
+	Daemon *cfsd.Control
+	Users  *Namespace
+	Log    *slog.Logger
 
 	Load func(module string) error // loads a kernel module from the machine's own root
+
+	mounting sync.Mutex // held while a guard is mounted or unmounted
 
 	mu     sync.Mutex
 	byName map[string]*unmountGuard
 }
 
-// remove ends a guard before this process unmounts the disk itself. If the process were killed while it waits for its
-// own guard, it could never exit.
-func (gs *Guards) remove(name string) {
+// stop begins to remove the guard of a disk.
+func (gs *Guards) stop(name string) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	if g := gs.byName[name]; g != nil {
 		g.stop()
-		g.serving.Lock()
-		defer g.serving.Unlock()
 	}
 }
 
-// update starts and stops guards to match the disks that this node serves. Guards end with ctx.
+// remove ends a guard before this process unmounts the disk itself. If the process were killed while it waits for the
+// guard, it could never exit, because the guard waits for the next node daemon.
+func (gs *Guards) remove(ctx context.Context, name string) error {
+	gs.stop(name)
+	return gs.detach(ctx, name)
+}
+
+// detach closes and unmounts a guard, which may be that of an earlier daemon.
+func (gs *Guards) detach(ctx context.Context, name string) error {
+	gs.mounting.Lock()
+	defer gs.mounting.Unlock()
+	if err := gs.Daemon.Unguard(ctx, name); err != nil {
+		return err
+	}
+	synchook.Detach(guardDir(name))
+	_ = unix.Rmdir(guardDir(name)) // there may be none
+	return nil
+}
+
+func guardDir(name string) string { return filepath.Join(cfsd.Dir, name+guardSuffix) }
+
+// update starts and stops guards to match the disks that this node serves. When ctx ends, they are left to the
+// next daemon.
 func (gs *Guards) update(ctx context.Context, table Table) error {
 	if services, _ := Rooted(); !services || !keeper.OnMachine() { // a waiting guard blocks sync(2) on the host
 		return nil
@@ -89,31 +110,56 @@ func (gs *Guards) update(ctx context.Context, table Table) error {
 			gs.byName[m.Name()] != nil {
 			continue
 		}
-		ctx, stop := context.WithCancel(ctx)
-		g := &unmountGuard{mountID: top.ID, stop: stop, ended: make(chan struct{})}
-		gs.byName[m.Name()] = g
-		go func() { // never awaited, as in Enforcer.try: the lookup may block on an absent server
-			defer close(g.ended)
-			defer stop()
-			if err := gs.run(ctx, g, m); err != nil && ctx.Err() == nil {
+		gs.start(ctx, m.Name(), top.ID, func(ctx context.Context) { gs.run(ctx, m) })
+	}
+	dirs, err := filepath.Glob(guardDir("*"))
+	for _, dir := range dirs { // an earlier daemon may have left the guard of a disk that is gone
+		name := strings.TrimSuffix(filepath.Base(dir), guardSuffix)
+		if m, _ := plan.Mount(name); m.Node != plan.Self && gs.byName[name] == nil {
+			gs.start(ctx, name, "", func(context.Context) {})
+		}
+	}
+	return err
+}
+
+// start calls run in a goroutine and then removes the guard, unless ctx has ended. The caller holds gs.mu.
+func (gs *Guards) start(ctx context.Context, name, mountID string, run func(context.Context)) {
+	wanted, stop := context.WithCancel(ctx)
+	g := &unmountGuard{mountID: mountID, stop: stop, ended: make(chan struct{})}
+	gs.byName[name] = g
+	go func() { // never awaited, as in Enforcer.try: the lookup may block on an absent server
+		defer close(g.ended)
+		defer stop()
+		if run(wanted); ctx.Err() == nil {
+			_ = gs.detach(ctx, name) // it fails only if this daemon is exiting
+		}
+	}()
+}
+
+// run mounts a guard, unless an earlier daemon has done so, and waits until the guard is gone or ctx ends.
+func (gs *Guards) run(ctx context.Context, m cfsd.Mount) {
+	existed := false
+	for range retry.Until(ctx, time.Millisecond, pollInterval) {
+		switch guarded, err := gs.Daemon.Guarded(ctx, m.Name()); {
+		case err != nil: // the cfs daemon is restarting
+			continue
+		case guarded:
+		case existed:
+			return
+		default:
+			if err := gs.mount(ctx, m); err != nil && ctx.Err() == nil {
 				gs.Log.Error("umount(2) in a service does not wait for this disk; run `sync` first",
 					"op", "umount", "dir", m.Dir, "err", err)
 				<-ctx.Done()
 			}
-		}()
+		}
+		existed = true
 	}
-	return nil
 }
 
-// run operates a guard until the disk is unmounted or ctx ends.
-func (gs *Guards) run(ctx context.Context, g *unmountGuard, m cfsd.Mount) error {
+// mount mounts a guard and offers it to the cfs daemon.
+func (gs *Guards) mount(ctx context.Context, m cfsd.Mount) error {
 	_ = gs.Load("loop") // the listener reports a missing driver
-	dir := m.Path() + guardSuffix
-	synchook.Detach(dir) // left by an earlier daemon
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	defer func() { synchook.Detach(dir); _ = unix.Rmdir(dir) }()
 	var parent int
 	if err := gs.Users.Do(ctx, func() (err error) {
 		parent, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(m.Dir), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
@@ -121,12 +167,23 @@ func (gs *Guards) run(ctx context.Context, g *unmountGuard, m cfsd.Mount) error 
 	}); err != nil {
 		return err
 	}
-	l, err := synchook.ListenForUnmount(parent, filepath.Base(m.Dir), dir)
-	if _ = unix.Close(parent); err != nil {
+	defer func() { _ = unix.Close(parent) }()
+	gs.mounting.Lock()
+	defer gs.mounting.Unlock()
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	dir := guardDir(m.Name())
+	synchook.Detach(dir) // an earlier guard, whose connection is closed
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	g.serving.Lock()
-	defer g.serving.Unlock()
-	defer synchook.Detach(dir) // before remove returns: it would make a concurrent unmount of the disk fail with EBUSY
-	return errors.Join(l.Serve(ctx, func(ctx context.Context) { gs.Flusher.FlushForUnmount(ctx, m) }), l.Close())
+	l, err := synchook.ListenForUnmount(parent, filepath.Base(m.Dir), dir)
+	if err == nil {
+		err = errors.Join(gs.Daemon.OfferGuard(m.Name(), l.File()), l.Close())
+	}
+	if err != nil {
+		synchook.Detach(dir)
+	}
+	return err
 }

@@ -48,6 +48,15 @@ func ListenForUnmount(parent int, name, dir string) (*Listener, error) {
 	return l, err
 }
 
+// AdoptUnmountListener is AdoptListener for a Listener from ListenForUnmount.
+func AdoptUnmountListener(f *os.File) (*Listener, error) {
+	l, err := AdoptListener(f)
+	if err == nil {
+		l.event = fuse.Destroy
+	}
+	return l, err
+}
+
 // Detach removes all mounts on dir.
 func Detach(dir string) {
 	for unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) == nil {

@@ -53,8 +53,6 @@ const (
 
 	// CFSPlan is the name of the stored file that holds the cfs daemon's plan.
 	CFSPlan = "plan of cfs"
-	// CFSSyncListener is the name of the kept connection of a synchook.Listener.
-	CFSSyncListener = "sync listener of cfs"
 	// GatePrefix and a number form the name of a listener of the seccomp supervisor.
 	GatePrefix = "gate."
 	// PulseFD is the heartbeat descriptor of the cfs and iod daemons; see Pulse.

@@ -23,8 +23,7 @@ const (
 
 // Files through which the cfs daemon informs other processes.
 const (
-	// SyncHookMark exists if the kernel reports sync(2) and syncfs(2) to the daemon, which writes a line to it
-	// whenever it starts.
+	// SyncHookMark exists if the kernel reports sync(2) and syncfs(2) to the daemon.
 	SyncHookMark = RunDir + "/cfs-sync-hook"
 	// StoringMark is rewritten every second while a shutdown has to wait for data to reach a server.
 	StoringMark = RunDir + "/cfs-storing"

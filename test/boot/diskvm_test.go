@@ -41,14 +41,22 @@ func TestMachineServesDisks(t *testing.T) {
 	m.ExpectLine(m.First, "echo $(stat -c %Ld /srv/d "+harness.CollidingMountPoint+")", "3101 3102")
 	m.Must(m.First, "umount "+harness.CollidingMountPoint)
 	harness.ExpectUnmounted(t, other.Path)
-	for _, call := range []string{"sync()", "syncfs(os.open(d, 0))", "umount(d)"} {
+	// The caller checks that the disk was written, because a periodic checkpoint may precede ExpectOnDisk.
+	stores := func(first, call string) {
 		m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; d = b"/srv/d"; `+
-			`open(d + b"/file", "wb", 0).write(b"`+call+`"); os._exit(ctypes.CDLL(None).`+call+`)'`)
-		harness.ExpectOnDisk(t, data.Path, "file", call)
+			`assert os.system("`+first+`") == 0; libc = ctypes.CDLL(None); `+
+			`writes = lambda: open("/sys/block/vdb/stat").read().split()[4]; before = writes(); `+
+			`open(d + b"/file", "wb", 0).write(b"`+first+call+`"); os._exit(libc.`+call+` or writes() == before)'`)
+		harness.ExpectOnDisk(t, data.Path, "file", first+call)
 	}
-	m.WaitOutput(m.First, "ssi cfs status | grep -q /srv/d || echo released", "released")
-	m.Must(m.First, "mount /dev/vdb /srv/d")
-	m.WaitOutput(m.First, "losetup", "cfs-sync") // a guard must not delay the shutdown
+	stores("", "sync()")
+	stores("", "syncfs(os.open(d, 0))")
+	for _, first := range []string{"", "pkill -9 -xf ssi.node", "pkill -9 -xf ssi.cfs"} {
+		stores(first, "umount(d)")
+		m.WaitOutput(m.First, "ssi cfs status >/run/status && ! grep -q /srv/d /run/status && echo released", "released")
+		m.Must(m.First, "mount /dev/vdb /srv/d")
+		m.WaitOutput(m.First, "losetup", "cfs-sync") // the last guard must not delay the shutdown
+	}
 	m.Must(m.First, "ssi doctor | grep '^ok *kernel *stacks'")
 	m.First.Type("echo last >/srv/d/file; ssi poweroff")
 	m.First.Off()

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -88,4 +89,48 @@ func TestCFSUnsavedAtShutdown(t *testing.T) {
 	c.WaitOutput(1, "ssi status", "node 3 unmounted /srv/d at ")
 	c.Script(1, "clreg del /cfs-unsaved/3")
 	c.WaitOutput(1, "ssi status | grep -q unmounted || echo cleared", "cleared")
+}
+
+// TestCFSSyncAcrossFailures checks that syncfs covers the other nodes when their writes have failed, and when its own
+// node has lost the cluster.
+func TestCFSSyncAcrossFailures(t *testing.T) {
+	t.Parallel()
+	image := harness.EmptyDisk(t).Path
+	device := harness.LoopDevice(t, image)
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(device, 2)
+	c.MountShared("rw")
+
+	// Node 3 does not know that the file has become immutable, so its write fails after it was acknowledged.
+	c.StartJob(3, "writer", `exec 3>/srv/d/file; echo >&3; sync /srv/d/file; echo open
+until test -e /run/go; do sleep 0.05; done; echo lost >&3`)
+	c.WaitOutput(3, "cat /run/writer", "open")
+	c.Must(2, "sh", "-c", `nsenter -m -t $(pgrep -P 1 -xf "ssi cfs") sh -c 'chattr +i /run/ssi/cfs/*.disk/file'`)
+	c.Script(3, "touch /run/go")
+	c.WaitLog(3, "asynchronous change failed")
+	for _, n := range []string{"1", "3", "2"} { // each node reports it once
+		c.ExpectStatus(nil, "onnode "+n+" sync -f /srv/d", 1, "^$", "error syncing")
+		c.KillDaemon(3, "cfs")
+		c.Script(1, "onnode "+n+" sync -f /srv/d")
+	}
+
+	// Node 1 serves the root, so its programs continue without the cluster.
+	c.StartJob(1, "sync", `/usr/bin/python3 -uc 'import ctypes, os, signal
+fd, syncfs = os.open("/srv/d", 0), ctypes.CDLL(None).syncfs
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+print(os.getpid(), "ready"); signal.sigwait([signal.SIGUSR1]); print("calling"); os._exit(syncfs(fd))'`)
+	c.WaitOutput(1, "cat /run/sync", "ready")
+	c.StartJob(3, "mapper", "/usr/bin/python3 -c '"+storeMapped+"' mapped")
+	c.WaitOutput(3, "cat /run/mapper", "stored")
+	testkit.Must(t, errors.Join(c.Cut(c.Context(), 1, 2, false), c.Cut(c.Context(), 1, 3, false)))
+	c.WaitStatus(1, "the loss of its lease", func(s *api.ClusterStatus) bool { return !s.Serving })
+	c.Must(1, "sh", "-c", "read pid _ </run/sync; kill -USR1 $pid")
+	c.WaitConsoleOutput(1, "cat /run/sync", "calling")
+	c.WaitState(2, 1, api.Down)
+	if out := c.Must(1, "cat", "/run/sync"); strings.Contains(out, "status") {
+		t.Errorf("syncfs has returned without the cluster: %s", out)
+	}
+	testkit.Must(t, errors.Join(c.Heal(c.Context(), 1, 2), c.Heal(c.Context(), 1, 3)))
+	c.WaitJob(1, "sync")
+	harness.ExpectOnDisk(t, image, "small", "mapped")
 }

@@ -226,6 +226,30 @@ func TestUpgradeInPlace(t *testing.T) {
 	expectStableMembership(c)
 }
 
+// TestUpgradeSync checks that sync and syncfs store the mapped pages of a node that runs the last release, first with
+// a server of that release and then with a server of this version.
+func TestUpgradeSync(t *testing.T) {
+	t.Parallel()
+	old, image := releasedBinary(t, previous), harness.EmptyDisk(t).Path
+	device := harness.LoopDevice(t, image)
+	c := harness.StartCFS(t, 3, func(o *lab.Options) { o.Former = old })
+	for _, n := range []id.Node{3, 2} {
+		testkit.Must(t, c.Upgrade(c.Context(), n))
+		c.Reboot(n)
+		c.AttachDisk(device, 2)
+		c.MountShared("rw")
+		for i, call := range []string{"sync -f /srv/d", "sync"} {
+			name := fmt.Sprintf("mapped%d-%d", n, i)
+			c.StartJob(1, name, `/usr/bin/python3 -uc 'import mmap, signal
+f = open("/srv/d/`+name+`", "w+b"); f.truncate(4096)
+m = mmap.mmap(f.fileno(), 0); m.write(b"data"); print("stored"); signal.pause()'`)
+			c.WaitOutput(1, "cat /run/"+name, "stored")
+			c.Script(3, call)
+			harness.ExpectOnDisk(t, image, name, "data")
+		}
+	}
+}
+
 // worksWith checks common user operations from one node to another.
 func worksWith(c *harness.Cluster, from, to id.Node) {
 	c.T.Helper()

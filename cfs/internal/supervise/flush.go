@@ -2,12 +2,14 @@ package supervise
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
+	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -24,7 +26,7 @@ import (
 
 const (
 	// methodFlush makes a node flush its own writes. The request is the name of a file system, or "" for all, and the
-	// reply is an errno. It is a stream of one item, because a stream has no deadline.
+	// reply is a flushReply in JSON. It is a stream of one item, because a stream has no deadline.
 	methodFlush = "cfs.Flush"
 
 	firstFlushRetry, lastFlushRetry = 10 * time.Millisecond, time.Second
@@ -49,54 +51,93 @@ func (f *Flusher) Flush(ctx context.Context, name string) error {
 	return errors.Join(f.flushPeers(ctx, name), f.Daemon.Flush(ctx, name))
 }
 
-// flushPeers is Flush without this node. A fenced node has no peers: it must be able to sync and shut down
-// without a quorum.
+// flushReply is the result of methodFlush.
+type flushReply struct {
+	Errno   unix.Errno   `json:"errno,omitempty"`
+	Earlier cfsd.Failure `json:"earlier,omitzero"`
+
+	unsupported bool // the node runs a version without methodFlush
+}
+
+// flushPeers is Flush without this node. If other nodes may have data, it waits until this node is in the cluster.
 func (f *Flusher) flushPeers(ctx context.Context, name string) error {
 	for range retry.Until(ctx, firstFlushRetry, lastFlushRetry) {
-		if f.Daemon.Plan().Fenced {
+		if f.Cluster.Serving().Load().OK {
+			if done, err := f.flushMembers(ctx, name); done {
+				return err
+			}
+		} else if f.Daemon.Alone(ctx, name) {
 			return nil
 		}
-		if !f.Cluster.Serving().Load().OK { // a restarted daemon does not know the members yet
-			continue
-		}
-		var all errgroup.Group
-		for _, n := range f.Cluster.Members().Load().Nodes {
-			if n.Node != f.Cluster.Self() && n.State.Alive() && !n.Info.Witness {
-				all.Go(func() error { return f.flushPeer(ctx, n.Node, name) })
-			}
-		}
-		return all.Wait()
 	}
 	return context.Cause(ctx)
 }
 
-// flushPeer waits until a node has flushed or has left the cluster.
-func (f *Flusher) flushPeer(ctx context.Context, node id.Node, name string) error {
-	for range retry.Until(ctx, firstFlushRetry, lastFlushRetry) {
-		var result wrapperspb.UInt32Value
-		err := f.Cluster.Transport().Stream(ctx, node, methodFlush, wrapperspb.String(name),
-			func(item []byte) error { return proto.Unmarshal(item, &result) })
-		switch {
-		case result.Value != 0:
-			return unix.Errno(result.Value)
-		case err == nil, !f.Cluster.Members().Load().Get(node).State.Alive(), f.Daemon.Plan().Fenced:
-			return nil
-		case errno.Is(err, errno.NotFound): // an earlier version, which cannot flush
-			return nil
+// flushMembers flushes the other members. It is not done if ctx ends or this node loses the cluster.
+func (f *Flusher) flushMembers(ctx context.Context, name string) (done bool, err error) {
+	nodes := f.Cluster.Members().Load().Nodes
+	replies, interrupted := make([]flushReply, len(nodes)), make([]bool, len(nodes))
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		if n.Node != f.Cluster.Self() && n.State.Alive() && !n.Info.Witness {
+			wg.Go(func() { replies[i], interrupted[i] = f.flushPeer(ctx, n.Node, name) })
 		}
 	}
-	return context.Cause(ctx)
+	if wg.Wait(); slices.Contains(interrupted, true) {
+		return false, nil
+	}
+	if slices.ContainsFunc(replies, func(r flushReply) bool { return r.unsupported }) {
+		err = f.Daemon.Recall(ctx, name)
+	}
+	if ctx.Err() != nil {
+		return false, nil
+	}
+	for i, r := range replies {
+		if r.Errno != 0 {
+			err = errors.Join(err, r.Errno)
+		}
+		err = errors.Join(err, cfsd.UnreportedFailure(name, nodes[i].Node, r.Earlier))
+	}
+	return true, err
+}
+
+// flushPeer waits until a node has flushed or has left the cluster.
+func (f *Flusher) flushPeer(ctx context.Context, node id.Node, name string) (r flushReply, interrupted bool) {
+	for range retry.Until(ctx, firstFlushRetry, lastFlushRetry) {
+		err := f.Cluster.Transport().Stream(ctx, node, methodFlush, wrapperspb.String(name), func(item []byte) error {
+			var text wrapperspb.BytesValue
+			if err := proto.Unmarshal(item, &text); err != nil {
+				return err
+			}
+			return json.Unmarshal(text.Value, &r)
+		})
+		switch {
+		case err == nil:
+			return r, false
+		case !f.Cluster.Serving().Load().OK:
+			return r, true
+		case !f.Cluster.Members().Load().Get(node).State.Alive():
+			return r, false
+		case errno.Is(err, errno.NotFound):
+			return flushReply{unsupported: true}, false
+		}
+	}
+	return r, true
 }
 
 // serveFlush serves methodFlush.
 func (f *Flusher) serveFlush(ctx context.Context, name *wrapperspb.StringValue,
-	send func(*wrapperspb.UInt32Value) error,
-) error {
-	var failure unix.Errno
-	if err := f.Daemon.FlushForPeer(ctx, name.Value); err != nil && !errors.As(err, &failure) {
+	send func(*wrapperspb.BytesValue) error,
+) (err error) {
+	var r flushReply
+	if r.Earlier, err = f.Daemon.FlushForPeer(ctx, name.Value); err != nil && !errors.As(err, &r.Errno) {
 		return err
 	}
-	return send(wrapperspb.UInt32(uint32(failure)))
+	text, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return send(wrapperspb.Bytes(text))
 }
 
 // FlushDevice is Flush for the file system with the device number MAJOR:MINOR. It ignores file systems other than CFS.
