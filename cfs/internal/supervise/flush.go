@@ -90,7 +90,7 @@ func (f *Flusher) flushMembers(ctx context.Context, name string) (done bool, err
 		err = f.Daemon.Recall(ctx, name)
 	}
 	if ctx.Err() != nil {
-		return false, nil
+		return false, context.Cause(ctx)
 	}
 	for i, r := range replies {
 		if r.Errno != 0 {
