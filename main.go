@@ -36,8 +36,8 @@ func run(args []string) int {
 	}) {
 		return runInit()
 	}
-	if os.Getenv(keeper.FDEnv) == "" {
-		expandMount(args)
+	if len(args) > 1 && filepath.Base(args[0]) == "ssi" && args[1] == "mount" && os.Getenv(keeper.FDEnv) == "" {
+		args[1] = "mounts" // people do not mean the role
 	}
 	env := applet.System(args, version)
 	env.Exec = execOn
@@ -45,17 +45,6 @@ func run(args []string) int {
 	env.LocalProc = procfs.Local
 	env.Bootstrap = node.Bootstrap{Version: version}
 	return applet.Main(env, table())
-}
-
-// expandMount rewrites `ssi mount` and `ssi help mount`: users mean the mounts command, not the mount daemon.
-func expandMount(args []string) {
-	words := args[1:]
-	if len(words) > 0 && words[0] == "help" {
-		words = words[1:]
-	}
-	if len(words) > 0 && words[0] == "mount" && filepath.Base(args[0]) == "ssi" {
-		words[0] = "mounts"
-	}
 }
 
 // table is every role and command.

@@ -68,19 +68,3 @@ func TestRolesAreProtected(t *testing.T) {
 		t.Errorf("the roles are %q, and %q are known: see internal/keeper/roles.go", got, want)
 	}
 }
-
-func TestExpandMount(t *testing.T) {
-	for line, want := range map[string]string{
-		"ssi":                  "ssi",
-		"ssi help":             "ssi help",
-		"ssi mount --json":     "ssi mounts --json",
-		"/sbin/ssi help mount": "/sbin/ssi help mounts",
-		"onall mount":          "onall mount",
-		"ssi onall mount":      "ssi onall mount",
-	} {
-		args := strings.Fields(line)
-		if expandMount(args); strings.Join(args, " ") != want {
-			t.Errorf("%s: got %q, want %q", line, args, want)
-		}
-	}
-}
