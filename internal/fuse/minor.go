@@ -1,20 +1,42 @@
 package fuse
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // minorAttempts limits the search of MakeNumbered. Without concurrent mounts it takes about log2(minor) steps.
 const minorAttempts = 64
+
+const (
+	// numbersLock is held by the daemon that is creating a FUSE file system. Otherwise a daemon could get the number
+	// that another one is about to reach in MakeNumbered.
+	numbersLock = "/run/ssi/device-numbers.lock"
+	numbersWait = time.Minute
+)
+
+// lockNumbers takes numbersLock. It gives up if the holder hangs, which is safe: MakeNumbered checks its result.
+func lockNumbers() (unlock func()) {
+	ctx, cancel := context.WithTimeout(context.Background(), numbersWait)
+	defer cancel()
+	if unlock, err := sys.TakeTurn(ctx, numbersLock); err == nil {
+		return unlock
+	}
+	return func() {}
+}
 
 // MakeNumbered is Make for a file system whose device number is 0:minor. It fails with EBUSY if that number is in use.
 //
 // The kernel assigns the lowest free number (get_anon_bdev in fs/super.c), so MakeNumbered occupies the lower ones for
 // a moment. That takes up to minor descriptors.
 func MakeNumbered(minor uint32, source, kind string, attrs int, ask Terms) (*Conn, *os.File, error) {
+	defer lockNumbers()()
 	var fillers []int
 	release := func(n int) {
 		keep := max(0, len(fillers)-n)
@@ -25,7 +47,7 @@ func MakeNumbered(minor uint32, source, kind string, attrs int, ask Terms) (*Con
 	}
 	defer func() { release(len(fillers)) }()
 	for range minorAttempts {
-		c, mount, err := Make(source, kind, attrs, ask)
+		c, mount, err := create("fuse", source, kind, attrs, ask)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -1,12 +1,16 @@
 package fuse
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"os"
 	"testing"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -26,4 +30,54 @@ func TestMakeNumbered(t *testing.T) {
 	if _, _, err := MakeNumbered(base, "test", "test", 0, Terms{}); !errors.Is(err, unix.EBUSY) {
 		t.Errorf("a number in use: got %v, want EBUSY", err)
 	}
+}
+
+// A file system that another daemon creates during the search must not get a number from the searched range.
+func TestMakeBesideMakeNumbered(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("skipped: mounting needs root")
+	}
+	const want = 3100
+	run := t.TempDir()
+	testkit.Must(t, os.Mkdir(run+"/ssi", 0o700))
+	var daemons errgroup.Group
+	searching, stop := context.WithCancel(t.Context())
+	defer stop()
+	start := func(f func() error) {
+		daemons.Go(func() error {
+			defer stop()
+			return sys.OnThread(func() error {
+				if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
+					return err
+				}
+				if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+					return err
+				}
+				return errors.Join(unix.Mount(run, "/run", "", unix.MS_BIND, ""), f())
+			})
+		})
+	}
+	start(func() error {
+		c, mount, err := MakeNumbered(want, "test", "test", 0, Terms{})
+		if err != nil {
+			return err
+		}
+		return errors.Join(c.Close(), mount.Close())
+	})
+	start(func() error {
+		for searching.Err() == nil {
+			c, mount, err := Make("test", "test", 0, Terms{})
+			if err != nil {
+				return err
+			}
+			got, err := Minor(mount)
+			if err = errors.Join(err, c.Close(), mount.Close()); err != nil {
+				return err
+			} else if got > want/2 {
+				return fmt.Errorf("got minor %d during the search for %d", got, want)
+			}
+		}
+		return nil
+	})
+	testkit.Must(t, daemons.Wait())
 }

@@ -14,6 +14,7 @@ import (
 // MOUNT_ATTR_ flags of fsmount(2). The file system ends, and the server with it, when its last mount is gone and
 // mount is closed. It needs CAP_SYS_ADMIN.
 func Make(source, kind string, attrs int, ask Terms) (c *Conn, mount *os.File, err error) {
+	defer lockNumbers()()
 	return create("fuse", source, kind, attrs, ask)
 }
 

@@ -2,13 +2,8 @@ package spawn
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"time"
 
-	"golang.org/x/sys/unix"
-
-	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 // lockSuffix turns the path of the daemon's socket into that of a file which clients lock during each request.
@@ -28,17 +23,5 @@ func BetweenRequests(path string, restart func() error) error {
 
 // lockRequests excludes other requests and planned restarts until unlock is called.
 func lockRequests(ctx context.Context, path string) (unlock func(), err error) {
-	fd, err := unix.Open(path+lockSuffix, unix.O_RDONLY|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
-	if err != nil { // commands must start even if /run is full; a restart then makes one fail
-		return func() {}, nil //nolint:nilerr // see above
-	}
-	// Closing alone would not unlock while a child that has yet to execute its program has the descriptor.
-	unlock = func() { _, _ = unix.Flock(fd, unix.LOCK_UN), unix.Close(fd) }
-	for range retry.Until(ctx, 100*time.Microsecond, time.Millisecond) {
-		if err = unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB); err == nil {
-			return unlock, nil
-		}
-	}
-	unlock()
-	return nil, fmt.Errorf("lock %s: %w", path+lockSuffix, errors.Join(context.Cause(ctx), err))
+	return sys.TakeTurn(ctx, path+lockSuffix)
 }
