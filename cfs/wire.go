@@ -59,11 +59,11 @@ func (r *Root) wire() {
 	r.fstab = &mounts.Fstab{Cluster: r.Cluster, Users: r.users}
 	r.modules = &mounts.Modules{Users: r.users, Memory: r.Memory, Container: r.Container, Load: r.Load}
 	r.lockManager = &mounts.LockManager{Users: r.users, Modules: r.modules, Memory: r.Memory}
+	guards := &mounts.Guards{Daemon: r.Role, Users: r.users, Log: r.Log, Load: r.Load}
 	r.mounter = &mounts.Mounter{
 		Cluster: r.Cluster, Daemon: r.Role, Supervisor: r.supervisor, Users: r.users, StateDir: r.StateDir,
-		Unreserve: r.storage.Unreserve,
+		Guards: guards, Unreserve: r.storage.Unreserve,
 	}
-	guards := &mounts.Guards{Daemon: r.Role, Users: r.users, Log: r.Log, Load: r.Load}
 	nfs := &mounts.NFSDisks{
 		Cluster: r.Cluster, Network: r.network, Users: r.users, Log: r.Log, StateDir: r.StateDir, Memory: r.Memory,
 	}

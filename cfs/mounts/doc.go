@@ -12,7 +12,7 @@
 //
 // Enforcer.Run starts one goroutine per pending mount or unmount, and one per guard. Nothing waits for them, because
 // the kernel may block them on an absent server. Guards.mu and Guards.mounting are never held together. Enforcer.mu
-// guards the status and is a leaf lock.
+// guards the status and is a leaf lock. Guards.arming is taken before Guards.mu.
 //
 // # Limits
 //

@@ -28,6 +28,7 @@ type Mounter struct {
 	Daemon     *cfsd.Control
 	Supervisor *supervise.Supervisor
 	Users      *Namespace
+	Guards     *Guards
 
 	StateDir string
 
@@ -153,8 +154,10 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 	if err != nil {
 		return false, err
 	}
-	defer func() { _ = unix.Close(tree) }()
-	mounted, err := mt.checkUnused(ctx, m) // programs may have entered or mounted while the server started
+	mt.Guards.arming.RLock()
+	defer mt.Guards.arming.RUnlock()
+	defer func() { _ = unix.Close(tree) }() // it keeps the new mount busy
+	mounted, err := mt.checkUnused(ctx, m)  // programs may have entered or mounted while the server started
 	if err != nil {
 		return false, err
 	}
@@ -180,6 +183,9 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 		// Attach the submounts first, so that no program finds their empty mount points.
 		return errors.Join(submounts.attachAt(tree, m.Dir), uncover(m.Dir, inner))
 	})
+	if err == nil {
+		err = mt.Guards.arm(ctx, m.Name())
+	}
 	return placed, err
 }
 

@@ -28,6 +28,7 @@ const guardSuffix = ".umount"
 type unmountGuard struct {
 	mountID string // of the users' mount
 	stop    context.CancelFunc
+	settled chan struct{} // closed after the first attempt to mount it
 	ended   chan struct{} // closed when its mounts are gone
 }
 
@@ -39,7 +40,8 @@ type Guards struct {
 
 	Load func(module string) error // loads a kernel module from the machine's own root
 
-	mounting sync.Mutex // held while a guard is mounted or unmounted
+	arming   sync.RWMutex // held to read while a new mount is kept busy; see arm
+	mounting sync.Mutex   // held while a guard is mounted or unmounted
 
 	mu     sync.Mutex
 	byName map[string]*unmountGuard
@@ -57,7 +59,9 @@ func (gs *Guards) stop(name string) {
 // remove ends a guard before this process unmounts the disk itself. If the process were killed while it waits for the
 // guard, it could never exit, because the guard waits for the next node daemon.
 func (gs *Guards) remove(ctx context.Context, name string) error {
+	gs.arming.Lock()
 	gs.stop(name)
+	gs.arming.Unlock()
 	return gs.detach(ctx, name)
 }
 
@@ -75,19 +79,50 @@ func (gs *Guards) detach(ctx context.Context, name string) error {
 
 func guardDir(name string) string { return filepath.Join(cfsd.Dir, name+guardSuffix) }
 
+// guardsApply is false without services, and in a container, where a waiting guard would block sync(2) on the host.
+func guardsApply() bool {
+	services, _ := Rooted()
+	return services && keeper.OnMachine()
+}
+
+// arm returns when a disk that has just been shared has its guard. A guard cannot be mounted earlier, because the
+// removal of the direct mount would propagate to it. So the caller keeps the new mount busy, and holds gs.arming.
+func (gs *Guards) arm(ctx context.Context, name string) error {
+	if !guardsApply() {
+		return nil
+	}
+	table, err := gs.Users.OpenTable(ctx)
+	if err != nil {
+		return err
+	}
+	err = errors.Join(gs.update(ctx, table), table.Close())
+	gs.mu.Lock()
+	g := gs.byName[name]
+	gs.mu.Unlock()
+	if err != nil || g == nil {
+		return err
+	}
+	select {
+	case <-g.settled:
+	case <-g.ended:
+	case <-ctx.Done():
+	}
+	return context.Cause(ctx)
+}
+
 // update starts and stops guards to match the disks that this node serves. When ctx ends, they are left to the
 // next daemon.
 func (gs *Guards) update(ctx context.Context, table Table) error {
-	if services, _ := Rooted(); !services || !keeper.OnMachine() { // a waiting guard blocks sync(2) on the host
+	if !guardsApply() {
 		return nil
 	}
+	gs.mu.Lock() // first, so that concurrent calls do not act on outdated mounts
+	defer gs.mu.Unlock()
 	mounted, err := table.Mounts()
 	if err != nil {
 		return err
 	}
 	plan := gs.Daemon.Plan()
-	gs.mu.Lock()
-	defer gs.mu.Unlock()
 	if gs.byName == nil {
 		gs.byName = map[string]*unmountGuard{}
 	}
@@ -110,34 +145,34 @@ func (gs *Guards) update(ctx context.Context, table Table) error {
 			gs.byName[m.Name()] != nil {
 			continue
 		}
-		gs.start(ctx, m.Name(), top.ID, func(ctx context.Context) { gs.run(ctx, m) })
+		gs.start(ctx, m.Name(), top.ID, func(ctx context.Context, settle func()) { gs.run(ctx, m, settle) })
 	}
 	dirs, err := filepath.Glob(guardDir("*"))
 	for _, dir := range dirs { // an earlier daemon may have left the guard of a disk that is gone
 		name := strings.TrimSuffix(filepath.Base(dir), guardSuffix)
 		if m, _ := plan.Mount(name); m.Node != plan.Self && gs.byName[name] == nil {
-			gs.start(ctx, name, "", func(context.Context) {})
+			gs.start(ctx, name, "", func(context.Context, func()) {})
 		}
 	}
 	return err
 }
 
 // start calls run in a goroutine and then removes the guard, unless ctx has ended. The caller holds gs.mu.
-func (gs *Guards) start(ctx context.Context, name, mountID string, run func(context.Context)) {
+func (gs *Guards) start(ctx context.Context, name, mountID string, run func(_ context.Context, settle func())) {
 	wanted, stop := context.WithCancel(ctx)
-	g := &unmountGuard{mountID: mountID, stop: stop, ended: make(chan struct{})}
+	g := &unmountGuard{mountID: mountID, stop: stop, settled: make(chan struct{}), ended: make(chan struct{})}
 	gs.byName[name] = g
 	go func() { // never awaited, as in Enforcer.try: the lookup may block on an absent server
 		defer close(g.ended)
 		defer stop()
-		if run(wanted); ctx.Err() == nil {
+		if run(wanted, sync.OnceFunc(func() { close(g.settled) })); ctx.Err() == nil {
 			_ = gs.detach(ctx, name) // it fails only if this daemon is exiting
 		}
 	}()
 }
 
 // run mounts a guard, unless an earlier daemon has done so, and waits until the guard is gone or ctx ends.
-func (gs *Guards) run(ctx context.Context, m cfsd.Mount) {
+func (gs *Guards) run(ctx context.Context, m cfsd.Mount, settle func()) {
 	existed := false
 	for range retry.Until(ctx, time.Millisecond, pollInterval) {
 		switch guarded, err := gs.Daemon.Guarded(ctx, m.Name()); {
@@ -150,10 +185,12 @@ func (gs *Guards) run(ctx context.Context, m cfsd.Mount) {
 			if err := gs.mount(ctx, m); err != nil && ctx.Err() == nil {
 				gs.Log.Error("umount(2) in a service does not wait for this disk; run `sync` first",
 					"op", "umount", "dir", m.Dir, "err", err)
+				settle()
 				<-ctx.Done()
 			}
 		}
 		existed = true
+		settle()
 	}
 }
 

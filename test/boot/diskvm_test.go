@@ -57,6 +57,18 @@ func TestMachineServesDisks(t *testing.T) {
 		m.Must(m.First, "mount /dev/vdb /srv/d")
 		m.WaitOutput(m.First, "losetup", "cfs-sync") // the last guard must not delay the shutdown
 	}
+	// A service unmounts a disk as soon as it is shared. The call may fail with EBUSY, but must not skip the flush.
+	m.Must(m.First, "umount /srv/d")
+	m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; d = b"/srv/d"; `+
+		`libc = ctypes.CDLL(None); assert os.system("mount /dev/vdb /srv/d") == 0; `+
+		`until = lambda f: any(iter(f, None)); until(lambda: "/srv/d ext4" not in open("/proc/mounts").read()); `+
+		`writes = lambda: open("/sys/block/vdb/stat").read().split()[4]; `+
+		`open(d + b"/file", "wb", 0).write(b"early"); before = writes(); `+
+		`until(lambda: libc.umount(d) == 0); os._exit(writes() == before)'`)
+	harness.ExpectOnDisk(t, data.Path, "file", "early")
+	m.WaitOutput(m.First, "ssi cfs status >/run/status && ! grep -q /srv/d /run/status && echo released", "released")
+	m.Must(m.First, "mount /dev/vdb /srv/d")
+	m.WaitOutput(m.First, "losetup", "cfs-sync")
 	m.Must(m.First, "ssi doctor | grep '^ok *kernel *stacks'")
 	m.First.Type("echo last >/srv/d/file; ssi poweroff")
 	m.First.Off()
