@@ -168,8 +168,26 @@ func (q *request) seek(n *inode) unix.Errno {
 	return e
 }
 
-// fsync needs no token, because it does not cover the unsent writes of other nodes.
+// collectWrites makes the node that has the write token of a file, if any, send its changes to the server.
+func (q *request) collectWrites(n *inode) unix.Errno {
+	// No other node can write during a revocation, which may be waiting for the inode lock that fsync(2) holds.
+	if n.token != token.None || n.revoking || n.gone {
+		return 0
+	}
+	defer q.unpin()
+	if e := q.pin(n, token.Read, span{}); e != unix.ESTALE {
+		return e
+	}
+	return 0
+}
+
+// fsync stores the changes of all nodes to a file.
 func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
+	if q.Op != fuse.Write { // O_SYNC covers only the write itself
+		if e := q.collectWrites(n); e != 0 {
+			return e
+		}
+	}
 	_, e := q.call(&rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags}, nil)
 	if e == errRestart || e == errStopped {
 		return e
@@ -177,5 +195,5 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 	if e == unix.ESTALE { // the file is gone, so there is nothing to sync
 		e = 0
 	}
-	return cmp.Or(n.takeError(q.opens[handle]), e)
+	return cmp.Or(q.takeSyncError(n, q.opens[handle]), e)
 }

@@ -138,6 +138,9 @@ func (c *Client) dropInode(n *inode) bool {
 	}
 	c.downgrade(n, token.None)
 	delete(c.handles, n.handle)
+	if n.err != 0 {
+		c.deleteState(keyErrors, 0, n.handle)
+	}
 	return true
 }
 

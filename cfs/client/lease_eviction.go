@@ -172,7 +172,7 @@ func (c *Client) failChange(r *rpc.Request, e unix.Errno) {
 		if n == nil {
 			continue
 		}
-		n.fail(e)
+		c.failFile(n, e)
 		c.requireRefresh(n)
 		if r.Op == rpc.Create && h == r.File {
 			c.markGone(n)

@@ -237,7 +237,7 @@ func (c *Client) discardLog() {
 		ch.record[offErrno+1] = byte(unix.EIO) // so no later process sends it
 		for _, h := range r.Files() {
 			if n := c.handles[h]; n != nil {
-				if n.fail(unix.EIO); n.stored {
+				if c.failFile(n, unix.EIO); n.stored {
 					c.markDamaged(n)
 				}
 			}

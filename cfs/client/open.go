@@ -24,7 +24,7 @@ type openFile struct {
 	handle    uint64
 	inode     *inode
 	flags     uint32
-	errSeq    uint32      // the last asyncErrors.errSeq reported to this file
+	reported  errorCursor
 	locksLost bool        // an eviction has dropped its locks
 	leased    bool        // see limitOpenFiles
 	owners    []lockOwner // owners that have taken locks through this file
@@ -75,10 +75,7 @@ func (o *openFile) count(by int) {
 func (c *Client) addOpen(n *inode, handle uint64, flags uint32) *openFile {
 	o := c.opens[handle]
 	if o == nil {
-		o = (&openFile{handle: handle, inode: n, flags: flags, errSeq: n.errSeq})
-		if n.unreported {
-			o.errSeq--
-		}
+		o = &openFile{handle: handle, inode: n, flags: flags, reported: n.newCursor()}
 		o.count(1)
 		c.opens[handle] = o
 	}
@@ -171,32 +168,9 @@ func (q *request) flush(n *inode) unix.Errno {
 		}
 	}
 	if o != nil && opensForWrite(o.flags) {
-		return n.takeError(o)
+		return n.takeCloseError(o)
 	}
 	return 0
-}
-
-// asyncErrors records changes that failed after their system calls had returned. As with errseq_t in Linux, fsync(2)
-// or close(2) reports an error once to each open file. A file opened later gets the error only if it is still
-// unreported.
-type asyncErrors struct {
-	err        unix.Errno
-	errSeq     uint32 // counts the errors
-	unreported bool
-}
-
-func (l *asyncErrors) fail(e unix.Errno) { l.err, l.errSeq, l.unreported = e, l.errSeq+1, true }
-
-// takeError returns the error not yet reported to o, and marks it as reported. o is nil for a directory.
-func (l *asyncErrors) takeError(o *openFile) unix.Errno {
-	if o == nil && !l.unreported || o != nil && o.errSeq == l.errSeq {
-		return 0
-	}
-	l.unreported = false
-	if o != nil {
-		o.errSeq = l.errSeq
-	}
-	return l.err
 }
 
 // release handles the last close of an open file, after its last mapping is gone.
@@ -217,6 +191,9 @@ func (q *request) release(n *inode) unix.Errno {
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
 	q.deleteState(keyOpen, o.handle, "")
+	if o.reported.sync != 0 {
+		q.deleteState(keyCursor, o.handle, "")
+	}
 	if opensForWrite(o.flags) && !q.onWBMount() {
 		q.sendBatched(n.withLocation(&rpc.Request{Op: rpc.Closed, File: n.handle}))
 	}

@@ -37,6 +37,8 @@ const (
 	keyLocks    = 'l' // node ID: the inode's locks
 	keyBacking  = 'b' // node ID: a savedBacking
 	keyWBHandle = 'h' // file handle: openFile.wbHandle
+	keyErrors   = 'E' // 0, and a handle: a savedErrors
+	keyCursor   = 'R' // file handle: errorCursor.sync, unless it is 0
 	keyFailure  = 'F' // 0: a savedFailure
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
@@ -123,6 +125,7 @@ func (c *Client) adopt() error {
 	}
 	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
 	c.loadState(entries)
+	c.loadErrors(entries)
 	c.loadLeaseState(entries)
 	for id := range c.inodes {
 		if c.kernel.Retrieve(resendEndTag, id, 0, 0) == nil {
@@ -277,6 +280,7 @@ func (c *Client) saveBacking(n *inode) {
 }
 
 func (c *Client) saveOpen(o *openFile) {
+	c.saveCursor(o)
 	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.inode.id), o.flags)
 	value = append(value, 0)
 	if o.locksLost {

@@ -35,7 +35,7 @@ func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno)
 		written, e = q.writeHeld(n, in, in.Offset, n.attr.UID)
 	}
 	if e != 0 && e != errRestart && e != errStopped {
-		n.fail(e)
+		q.failFile(n, e)
 	}
 	if e == 0 {
 		n.stored = n.mappers > 0

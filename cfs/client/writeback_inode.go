@@ -76,9 +76,9 @@ func (c *Client) writeBack(wb *writeBackInode) {
 			}
 		}
 	})
-	if n := c.wbMount.inodes[wb.id]; err != nil && n != nil && n.wb == wb && !n.unreported && !c.stopped() {
+	if n := c.wbMount.inodes[wb.id]; err != nil && n != nil && n.wb == wb && !n.unseen && !c.stopped() {
 		c.config.Log.Warn("cannot write back buffered data", "op", "cfs", "mount", c.config.Name, "err", err)
-		n.fail(unix.EIO)
+		c.failFile(n, unix.EIO)
 	}
 }
 

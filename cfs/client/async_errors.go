@@ -1,0 +1,97 @@
+package client
+
+import (
+	"encoding/binary"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/wire"
+)
+
+// asyncErrors records changes to a file that failed after their system calls had returned. As with errseq_t in Linux,
+// fsync(2) reports an error once to each open file, and to a file opened later only if it is still unreported.
+//
+// close(2) reports errors in the same way, but leaves them for fsync too: exit and exec discard its result.
+type asyncErrors struct {
+	err      unix.Errno
+	errSeq   uint32 // counts the errors
+	reporter uint64 // the last fsync request that returned err, or 0 if it is unreported
+	unseen   bool   // neither fsync nor close has returned err
+}
+
+// errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
+type errorCursor struct{ sync, close uint32 }
+
+// savedErrors is the part of asyncErrors that survives a restart.
+type savedErrors struct {
+	Errno, Seq uint32
+	Reporter   uint64
+}
+
+// newCursor returns the cursor for a file that is opened now.
+func (l *asyncErrors) newCursor() errorCursor {
+	cursor := errorCursor{l.errSeq, l.errSeq}
+	if l.err != 0 && l.reporter == 0 {
+		cursor.sync--
+	}
+	if l.unseen {
+		cursor.close--
+	}
+	return cursor
+}
+
+// failFile records a failed change to a file.
+func (c *Client) failFile(n *inode, e unix.Errno) {
+	n.asyncErrors = asyncErrors{err: e, errSeq: n.errSeq + 1, unseen: true}
+	c.saveErrors(n)
+}
+
+// takeCloseError returns the error that close has to report to o.
+func (l *asyncErrors) takeCloseError(o *openFile) unix.Errno {
+	if o.reported.close == l.errSeq {
+		return 0
+	}
+	o.reported.close, l.unseen = l.errSeq, false
+	return l.err
+}
+
+// takeSyncError returns the error that fsync has to report to o, which is nil for a directory. A resent request gets
+// its error again.
+func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
+	pending := n.reporter == 0 || n.reporter == q.Unique || o != nil && o.reported.sync != n.errSeq
+	if n.err == 0 || !pending {
+		return 0
+	}
+	n.reporter, n.unseen = q.Unique, false
+	q.saveErrors(n)
+	if o != nil {
+		o.reported = errorCursor{n.errSeq, n.errSeq}
+		q.saveCursor(o)
+	}
+	return n.err
+}
+
+func (c *Client) saveErrors(n *inode) {
+	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, savedErrors{uint32(n.err), n.errSeq, n.reporter}))
+}
+
+func (c *Client) saveCursor(o *openFile) {
+	if o.reported.sync != 0 {
+		c.saveState(stateKey(keyCursor, o.handle, ""), binary.BigEndian.AppendUint32(nil, o.reported.sync))
+	}
+}
+
+// loadErrors restores the errors, after loadState has restored the open files.
+func (c *Client) loadErrors(entries map[byte][][2][]byte) {
+	for _, e := range entries[keyErrors] {
+		var s savedErrors
+		wire.Decode(e[1], &s)
+		c.getInode(string(e[0][8:])).asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0}
+	}
+	for _, e := range entries[keyCursor] {
+		if o := c.opens[binary.BigEndian.Uint64(e[0])]; o != nil {
+			seq := binary.BigEndian.Uint32(e[1])
+			o.reported = errorCursor{seq, seq}
+		}
+	}
+}
