@@ -9,6 +9,8 @@ func shmNameConflicts(c *harness.Cluster) {
 cat $f 2>&1; localview cat $f; onnode 3 cat $f; onnode 3 rm $f; cat $f`, "not unique.*\nown\nshared\nown\n$")
 	c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/early
 onnode 2 sh -c 'touch early; : >new; ln new early; mv new early' 2>&1 | grep -c 'not unique'`, "^3\n$")
+	c.Expect(nil, `cd /dev/shm; localview touch relative; localview /bin/pwd; onnode 2 test -e relative || echo local`,
+		"^/dev/shm\nlocal\n$")
 }
 
 // A watcher that has a file open, as tail -f does, learns of appends on other nodes.

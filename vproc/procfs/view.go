@@ -11,6 +11,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -279,12 +280,21 @@ func Local() error {
 	if err == nil && slices.ContainsFunc(proc.Mounts(string(mounts)), func(m proc.Mount) bool {
 		return m.Dir == shmDir && m.Kind == shmType
 	}) {
-		err = unix.Unmount(shmDir, unix.MNT_DETACH)
+		err = uncoverShm()
 	}
 	if err != nil {
 		return fmt.Errorf("local view: %s: %w", shmDir, err)
 	}
 	return nil
+}
+
+// uncoverShm unmounts the shared /dev/shm, and moves a working directory in it to the node's tmpfs.
+func uncoverShm() error {
+	cwd, _ := unix.Getwd() // a removed directory stays as it is
+	if err := unix.Unmount(shmDir, unix.MNT_DETACH); err != nil || !strings.HasPrefix(cwd+"/", shmDir+"/") {
+		return err
+	}
+	return unix.Chdir(cwd)
 }
 
 // Views are the mount namespaces that processes may be created in: that of the
