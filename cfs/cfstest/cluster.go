@@ -211,6 +211,9 @@ func (c *Cluster) Status(node int) (s client.Status) {
 	return s
 }
 
+// Syncfs does a client's part of syncfs(2).
+func (c *Cluster) Syncfs(node int) error { return c.spec.ask(node, "Syncfs", none{}, &none{}) }
+
 // ServerStatus is what the server tells a client.
 func (c *Cluster) ServerStatus(node int) (s api.CFSServer) {
 	c.t.Helper()

@@ -192,8 +192,9 @@ func (d *daemon) Fence(none, *none) error {
 	return nil
 }
 
-func (d *daemon) Sync(none, *none) error  { return d.client.Sync(context.Background()) }
-func (d *daemon) Leave(none, *none) error { return d.client.Leave(context.Background()) }
+func (d *daemon) Sync(none, *none) error   { return d.client.Sync(context.Background()) }
+func (d *daemon) Syncfs(none, *none) error { return d.client.Syncfs(context.Background()) }
+func (d *daemon) Leave(none, *none) error  { return d.client.Leave(context.Background()) }
 
 func (d *daemon) Status(_ none, s *client.Status) error {
 	*s = d.client.Status()

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
@@ -40,6 +41,31 @@ func TestFsyncReportsLostWrite(t *testing.T) {
 			between(c, f)
 			testkit.Must(t, errors.Join(later.Sync(), later.Close()))
 		})
+	}
+}
+
+// fsync(2) waits for a token while it holds the inode lock, which revocations also take.
+func TestFsyncDuringRevocations(t *testing.T) {
+	for _, twinSize := range []uint64{0, 1} {
+		s := newSharedMapping(t, twinSize)
+		var all errgroup.Group
+		for i, f := range s.files {
+			dir := openFile(t, s.Dir(1+i), os.O_RDONLY)
+			for _, call := range []func() error{
+				f.Sync, dir.Sync, openFile(t, s.Dir(3)+"/f", os.O_RDONLY).Sync,
+				func() error { return unix.Msync(s.mappings[i], unix.MS_SYNC) },
+				func() error { return writeAt(f, i, "x") },
+				func() error { return errorOf(os.MkdirTemp(dir.Name(), "")) },
+			} {
+				all.Go(func() (err error) {
+					for round := 0; round < 50 && err == nil; round++ {
+						err = call()
+					}
+					return err
+				})
+			}
+		}
+		testkit.Must(t, all.Wait())
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/rpc"
 	"ssi/internal/wire"
 )
 
@@ -17,6 +18,7 @@ type asyncErrors struct {
 	errSeq   uint32 // counts the errors
 	reporter uint64 // the last fsync request that returned err, or 0 if it is unreported
 	unseen   bool   // neither fsync nor close has returned err
+	lossID   uint64 // the last loss that the server has reported
 }
 
 // errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
@@ -24,14 +26,16 @@ type errorCursor struct{ sync, close uint32 }
 
 // savedErrors is the part of asyncErrors that survives a restart.
 type savedErrors struct {
-	Errno, Seq uint32
-	Reporter   uint64
+	Errno, Seq       uint32
+	Reporter, LossID uint64
 }
+
+func (l *asyncErrors) unreported() bool { return l.err != 0 && l.reporter == 0 }
 
 // newCursor returns the cursor for a file that is opened now.
 func (l *asyncErrors) newCursor() errorCursor {
 	cursor := errorCursor{l.errSeq, l.errSeq}
-	if l.err != 0 && l.reporter == 0 {
+	if l.unreported() {
 		cursor.sync--
 	}
 	if l.unseen {
@@ -42,8 +46,29 @@ func (l *asyncErrors) newCursor() errorCursor {
 
 // failFile records a failed change to a file.
 func (c *Client) failFile(n *inode, e unix.Errno) {
-	n.asyncErrors = asyncErrors{err: e, errSeq: n.errSeq + 1, unseen: true}
+	n.asyncErrors = asyncErrors{err: e, errSeq: n.errSeq + 1, unseen: true, lossID: n.lossID}
 	c.saveErrors(n)
+}
+
+// recordLoss records a lost change for fsync(2) and syncfs(2). Call it before the log shows the change as failed or
+// drops it, because the process may be killed in between.
+func (c *Client) recordLoss(e unix.Errno, files ...rpc.Handle) {
+	for _, h := range files {
+		c.failFile(c.getInode(h), e)
+	}
+	c.recordFailure(e)
+}
+
+// noteFileLoss passes a loss in the reply to Fsync on to all open files.
+func (c *Client) noteFileLoss(n *inode, reply *rpc.Reply) {
+	if reply.Errno == 0 || reply.Count == 0 || reply.Count == n.lossID {
+		return
+	}
+	if n.lossID = reply.Count; n.unreported() {
+		c.saveErrors(n)
+	} else {
+		c.failFile(n, reply.Errno)
+	}
 }
 
 // takeCloseError returns the error that close has to report to o.
@@ -72,7 +97,8 @@ func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
 }
 
 func (c *Client) saveErrors(n *inode) {
-	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, savedErrors{uint32(n.err), n.errSeq, n.reporter}))
+	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID}
+	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, saved))
 }
 
 func (c *Client) saveCursor(o *openFile) {
@@ -86,7 +112,11 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 	for _, e := range entries[keyErrors] {
 		var s savedErrors
 		wire.Decode(e[1], &s)
-		c.getInode(string(e[0][8:])).asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0}
+		n := c.getInode(string(e[0][8:]))
+		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID}
+	}
+	for _, e := range entries[keyDiskLoss] {
+		c.diskLossID = binary.BigEndian.Uint64(e[1])
 	}
 	for _, e := range entries[keyCursor] {
 		if o := c.opens[binary.BigEndian.Uint64(e[0])]; o != nil {

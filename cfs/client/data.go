@@ -188,10 +188,12 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 			return e
 		}
 	}
-	_, e := q.call(&rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags}, nil)
-	if e == errRestart || e == errStopped {
+	r := &rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags, Offset: n.lossID, Length: rpc.Confirms}
+	reply, e := q.call(r, nil)
+	if reply == nil || e == errRestart || e == errStopped { // a killed caller must not consume an error
 		return e
 	}
+	q.noteFileLoss(n, reply)
 	if e == unix.ESTALE { // the file is gone, so there is nothing to sync
 		e = 0
 	}

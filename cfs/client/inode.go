@@ -95,7 +95,8 @@ func (c *Client) getInode(h rpc.Handle) *inode {
 	}
 	// Busy inodes move to the back, so two attempts per new inode keep the list short.
 	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
-		if old := c.idle.Front(); !c.dropInode(old.Value.(*inode)) {
+		old := c.idle.Front()
+		if idle := old.Value.(*inode); idle.unreported() && !idle.gone || !c.dropInode(idle) {
 			c.idle.MoveToBack(old)
 		}
 	}

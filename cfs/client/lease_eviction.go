@@ -4,8 +4,6 @@ import (
 	"maps"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
@@ -165,14 +163,13 @@ func (c *Client) handleEviction() {
 	}
 }
 
-// failChange handles a change that failed after its system call had returned success.
-func (c *Client) failChange(r *rpc.Request, e unix.Errno) {
+// failChange discards the cached effects of a change that failed after its system call had returned success.
+func (c *Client) failChange(r *rpc.Request) {
 	for _, h := range r.Files() {
 		n := c.handles[h]
 		if n == nil {
 			continue
 		}
-		c.failFile(n, e)
 		c.requireRefresh(n)
 		if r.Op == rpc.Create && h == r.File {
 			c.markGone(n)

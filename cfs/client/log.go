@@ -112,8 +112,12 @@ func (c *Client) checkpoint() {
 	c.startCall(&rpc.Request{Op: rpc.Sync}, func(reply *rpc.Reply) {
 		c.syncing = false
 		if reply.Errno != 0 && reply.Errno != errRestart && c.answered > 0 {
-			// The disk has failed and will never store these changes. The next sync reports the error.
-			c.recordFailure(reply.Errno)
+			// The disk may never store these changes, and they can no longer be replayed.
+			for _, ch := range c.unstable[:c.answered] {
+				if ch.stamp > c.stable && ch.errno() == 0 {
+					c.recordLoss(reply.Errno, ch.request().Files()...)
+				}
+			}
 			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
 		}
 		c.changed.wake()
@@ -156,11 +160,14 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 // cannot fail, and the server has promised the disk space. The caller must then update the attributes as the server
 // will.
 func (q *request) submit(r *rpc.Request, safe bool) (ch *change, e unix.Errno) {
-	ch = q.record(r, true)
-	for _, n := range ch.inodes {
-		safe = safe && n.traits&rpc.Unusual == 0
+	safe = safe && q.creditUsed+uint64(len(r.Data))+changeOverhead <= q.credit
+	for _, h := range r.Files() {
+		safe = safe && q.getInode(h).traits&rpc.Unusual == 0
 	}
-	if safe && q.creditUsed <= q.credit {
+	if safe {
+		r.Use = rpc.Acknowledged
+	}
+	if ch = q.record(r, true); safe {
 		return ch, 0
 	}
 	return ch, q.await(ch)
@@ -230,16 +237,14 @@ func (c *Client) discardLog() {
 			continue
 		}
 		r := ch.request()
-		c.recordFailure(unix.EIO)
+		c.recordLoss(unix.EIO, r.Files()...)
 		if i >= c.answered {
 			c.completeChange(ch, &rpc.Reply{Errno: unix.EIO})
 		}
 		ch.record[offErrno+1] = byte(unix.EIO) // so no later process sends it
 		for _, h := range r.Files() {
-			if n := c.handles[h]; n != nil {
-				if c.failFile(n, unix.EIO); n.stored {
-					c.markDamaged(n)
-				}
+			if n := c.handles[h]; n != nil && n.stored {
+				c.markDamaged(n)
 			}
 		}
 	}

@@ -26,6 +26,13 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 			reply.Errno = n.err
 		}
 	}
+	e := reply.Errno
+	if e == 0 && reply.Count > 0 && reply.Count < uint64(len(ch.request().Data)) {
+		e = unix.ENOSPC
+	}
+	if e != 0 && !ch.awaited {
+		c.recordLoss(e, ch.request().Files()...)
+	}
 	c.completeChange(ch, reply)
 	for _, n := range inodes {
 		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
@@ -39,15 +46,10 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		ch.entries = reply.Entries
 		return
 	}
-	e := reply.Errno
-	if e == 0 && reply.Count > 0 && reply.Count < uint64(len(ch.request().Data)) {
-		e = unix.ENOSPC
-	}
 	if e != 0 {
 		r := ch.request()
 		c.config.Log.Warn("asynchronous change failed", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
-		c.failChange(r, e)
-		c.recordFailure(e)
+		c.failChange(r)
 	}
 }
 
@@ -56,14 +58,17 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 func (c *Client) handleReplayReply(reply *rpc.Reply) {
 	i, found := slices.BinarySearchFunc(c.unstable[:c.answered], reply.Tag,
 		func(ch *change, stamp uint64) int { return cmp.Compare(ch.stamp, stamp) })
+	if found && reply.Errno == 0 && c.unstable[i].request().Op == rpc.Write && reply.Count < c.unstable[i].count() {
+		reply.Errno = unix.ENOSPC
+	}
 	if !found || reply.Errno == 0 || reply.Errno == rpc.Forgotten {
 		return
 	}
 	r := c.unstable[i].request()
+	c.recordLoss(unix.EIO, r.Files()...)
 	binary.BigEndian.PutUint16(c.unstable[i].record[offErrno:], uint16(reply.Errno))
 	c.config.Log.Warn("change lost in replay", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
-	c.failChange(r, unix.EIO)
-	c.recordFailure(unix.EIO)
+	c.failChange(r)
 }
 
 func (c *Client) completeChange(ch *change, reply *rpc.Reply) {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,8 +31,9 @@ const (
 
 // syncState is the state behind sync(2) and syncfs(2).
 type syncState struct {
-	syncHook *synchook.Hook // nil without Config.HookSync
-	failure  savedFailure
+	syncHook   *synchook.Hook // nil without Config.HookSync
+	failure    savedFailure
+	diskLossID uint64 // the last loss that the server has reported in a reply to Sync
 }
 
 // Failure describes a change that was lost or has failed after it was acknowledged. The zero value means none.
@@ -52,6 +54,15 @@ func (c *Client) recordFailure(e unix.Errno) {
 }
 
 func (c *Client) saveFailure() { c.saveState(stateKey(keyFailure, 0, ""), wire.Append(nil, c.failure)) }
+
+// noteDiskLoss records a new loss in the reply to Sync.
+func (c *Client) noteDiskLoss(reply *rpc.Reply) {
+	if reply.Count != 0 && reply.Count != c.diskLossID {
+		c.recordFailure(cmp.Or(reply.Errno, unix.EIO))
+		c.diskLossID = reply.Count
+		c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, c.diskLossID))
+	}
+}
 
 // LastFailure returns the latest Failure, even if Syncfs has reported it.
 func (c *Client) LastFailure() Failure {
@@ -77,7 +88,8 @@ func (c *Client) Flush(ctx context.Context) error {
 
 // Syncfs is Flush, but also reports, once, a change that was lost or has failed after it was acknowledged.
 func (c *Client) Syncfs(ctx context.Context) error {
-	if err := c.Flush(ctx); err != nil {
+	err := c.Flush(ctx)
+	if err != nil && !errors.As(err, new(unix.Errno)) {
 		return err
 	}
 	c.mu.Lock()
@@ -87,14 +99,14 @@ func (c *Client) Syncfs(ctx context.Context) error {
 		c.saveFailure()
 		return fmt.Errorf("sync %s: an earlier write has failed: %w", c.config.Name, e)
 	}
-	return nil
+	return err
 }
 
 // collectPages moves the kernel's dirty pages into the log.
 func (c *Client) collectPages(ctx context.Context) error {
 	writable := map[*inode]bool{}
 	for _, o := range c.opens {
-		if n := o.inode; n.exclusive() && n.token == token.Write {
+		if n := o.inode; n.exclusive() && (n.token == token.Write || n.lostPageDrops > 0) {
 			writable[n] = true
 		}
 	}
@@ -158,7 +170,11 @@ func (c *Client) awaitStable(ctx context.Context) error {
 			return err
 		}
 		var reply *rpc.Reply
-		c.startCall(&rpc.Request{Op: rpc.Sync}, func(r *rpc.Reply) { reply = r; c.changed.wake() })
+		c.startCall(&rpc.Request{Op: rpc.Sync}, func(r *rpc.Reply) {
+			reply = r
+			c.noteDiskLoss(r)
+			c.changed.wake()
+		})
 		c.flushSoon()
 		if err := c.waitUntil(ctx, func() bool { return reply != nil || c.conn == nil && stable() }); err != nil {
 			return err

@@ -34,8 +34,11 @@ func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno)
 		n.overlay.apply(in.Offset, q.Input)
 		written, e = q.writeHeld(n, in, in.Offset, n.attr.UID)
 	}
+	if e == 0 && written.to-written.from < uint64(len(q.Input)) { // the kernel ignores the count
+		e = unix.ENOSPC
+	}
 	if e != 0 && e != errRestart && e != errStopped {
-		q.failFile(n, e)
+		q.recordLoss(e, n.handle)
 	}
 	if e == 0 {
 		n.stored = n.mappers > 0
@@ -185,6 +188,9 @@ func (q *request) writeHeld(n *inode, in *fuse.IO, offset uint64, uid uint32) (s
 	r := &rpc.Request{Op: rpc.Write, File: n.handle, Offset: offset, Data: q.Input, UID: uid, Time: time.Now()}
 	if in.How&fuse.WriteKillSUIDGID != 0 && (q.UID != 0 || !q.onWBMount()) {
 		q.chmod(n, q.modeAfterWrite(n))
+	}
+	if in.How&fuse.WriteCache != 0 {
+		r.Use = rpc.Acknowledged
 	}
 	count := uint64(len(r.Data))
 	n.generation, n.xattrs = n.generation+1, nil // a write removes file capabilities

@@ -78,14 +78,15 @@ func (c *Client) writeBack(wb *writeBackInode) {
 	})
 	if n := c.wbMount.inodes[wb.id]; err != nil && n != nil && n.wb == wb && !n.unseen && !c.stopped() {
 		c.config.Log.Warn("cannot write back buffered data", "op", "cfs", "mount", c.config.Name, "err", err)
-		c.failFile(n, unix.EIO)
+		c.recordLoss(unix.EIO, n.handle)
 	}
 }
 
 // writeBack waits until the client has received all buffered writes to a file, before the request uses the file.
 func (q *request) writeBack(n *inode) unix.Errno {
 	wb := n.wb
-	if wb == nil || n.writers == 0 || n.token != token.Write {
+	losing := q.Op == fuse.Fsync && n.lostPageDrops > 0 // the loss is recorded only when the pages arrive
+	if wb == nil || n.writers == 0 || n.token != token.Write && !losing {
 		return 0
 	}
 	done := make(chan struct{})

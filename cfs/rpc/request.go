@@ -59,8 +59,8 @@ const (
 	Getxattr  // Name: Data
 	Listxattr // Data
 
-	Fsync    // File, Flags (1: fdatasync)
-	Sync     // all changes so far become stable
+	Fsync    // File, Flags (1: fdatasync), Length (Confirms), Offset: with an error, Count identifies a loss
+	Sync     // all changes so far become stable: Count identifies the latest loss on the disk, if any
 	Statfs   // Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes
 	TestLock // File, Lock: Lock
@@ -98,6 +98,13 @@ const (
 	// Inherit asks for a lock beside the one that has the PID Offset.
 	Inherit = 2
 )
+
+// Confirms is the Length of an Fsync whose Offset identifies the last loss that the client knows for the file. The
+// server repeats its report until then. Without Confirms it reports a loss once.
+const Confirms = 1
+
+// Acknowledged is the Use of a change whose system call does not wait for the reply. Its failure is a loss.
+const Acknowledged Use = 1 << 7
 
 // What Setattr sets.
 const (

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +36,9 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		}
 		if err != nil || r.Op == rpc.Write && count < uint64(len(r.Data)) {
 			m.FailedBefore, m.Failed, m.Count, m.Errno = m.Failed, r.Tag, uint32(count), uint16(reply.Errno)
+			if r.Use == rpc.Acknowledged {
+				s.failFiles(cmp.Or(reply.Errno, unix.ENOSPC), r.Files()...)
+			}
 		}
 		m.Applied, news = r.Tag, err == nil
 	}
@@ -58,7 +62,11 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 // it does to single inodes may be done again, as long as all of that is, in order. They may be gone since.
 func (s *Server) redo(l *link, r *rpc.Request) {
 	if !r.Op.Names() {
-		_, _ = s.apply(l, r)
+		count, err := s.apply(l, r)
+		if before, _ := l.mark.repeat(r); r.Op == rpc.Write && count < before && lostInRedo(err) {
+			s.failFiles(unix.EIO, r.File)
+			s.failSyncs()
+		}
 		return
 	}
 	for _, dir := range [...]rpc.Handle{r.Dir, r.ToDir} {
@@ -67,6 +75,10 @@ func (s *Server) redo(l *link, r *rpc.Request) {
 		}
 	}
 }
+
+// lostInRedo reports whether an incomplete write lacks data, given that its file may since have been removed or made
+// immutable.
+func lostInRedo(err error) bool { return errno(err) != unix.ESTALE && errno(err) != unix.EPERM }
 
 // apply carries out a change; count is for Write.
 func (s *Server) apply(l *link, r *rpc.Request) (count uint64, err error) {

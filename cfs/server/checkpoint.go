@@ -2,6 +2,8 @@ package server
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -40,6 +42,8 @@ func (s *Server) checkpoint() error {
 		}
 		s.config.Log.Warn("cannot sync changes to the disk", "op", "cfs", "export", s.config.Dir, "err", err)
 		s.doubt(errno(err))
+		s.failSyncs() // the next syncfs may succeed without the data
+		s.findFailures(slices.Collect(maps.Keys(s.unstable)))
 		return fmt.Errorf("sync %s: %w", s.config.Dir, err)
 	}
 	s.stabilizing = nil
@@ -72,17 +76,36 @@ func (s *Server) fsync(l *link, r *rpc.Request) {
 		by, ok := changers[r.File]
 		shared = shared || ok && by != l.node
 	}
-	s.background(l, r, func(*rpc.Reply) error {
+	flush := unix.Fsync
+	if r.Flags&1 != 0 {
+		flush = unix.Fdatasync
+	}
+	s.background(l, r, func(reply *rpc.Reply) error {
+		var err error
 		if shared {
-			if err := s.checkpoint(); err != nil {
-				return err
-			}
+			err = s.checkpoint()
 		}
-		return s.files.with(r.File, false, func(f *file) error {
-			if r.Flags&1 != 0 {
-				return unix.Fdatasync(f.fd)
-			}
-			return unix.Fsync(f.fd)
-		})
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if err == nil {
+			err = s.flushFile(r.File, flush)
+		}
+		if s.reportFailure(l, r, reply); reply.Errno != 0 {
+			return nil
+		}
+		return err
+	})
+}
+
+// sync answers Sync.
+func (s *Server) sync(l *link, r *rpc.Request) {
+	s.background(l, r, func(reply *rpc.Reply) error {
+		if err := s.checkpoint(); err != nil {
+			reply.Errno = errno(err)
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		reply.Count = l.syncFailure
+		return nil
 	})
 }

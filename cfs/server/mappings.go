@@ -199,8 +199,6 @@ func (s *Server) sweepMappings() {
 
 // syncFile reports whether a file is on the disk or gone. It releases Server.mu.
 func (s *Server) syncFile(h rpc.Handle) bool {
-	s.mu.Unlock()
-	defer s.mu.Lock()
-	err := s.files.with(h, false, func(f *file) error { return unix.Fdatasync(f.fd) })
+	err := s.flushFile(h, unix.Fdatasync)
 	return err == nil || errors.Is(err, unix.ESTALE)
 }

@@ -36,7 +36,7 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 		s.fsync(l, r)
 		return nil
 	case rpc.Sync:
-		s.background(l, r, func(*rpc.Reply) error { return s.checkpoint() })
+		s.sync(l, r)
 		return nil
 	case rpc.Reserve:
 		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })

@@ -75,6 +75,10 @@ type Server struct {
 	recovering            bool
 	graceEnd              time.Time
 
+	failures map[rpc.Handle]*failure
+	flushing map[rpc.Handle]bool // see flushFile
+	flushed  *sync.Cond          // flushing has shrunk
+
 	writing     int       // changes that are carried out without mu
 	snapshot    *snapshot // from its point in time on
 	snapshotFor id.Node   // who takes one; 0: nobody
@@ -91,7 +95,8 @@ func Open(c Config) (_ *Server, err error) {
 		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
 	s.mappings = mappings{dir: -1, files: map[rpc.Handle]map[uint64]*mapping{}}
 	s.broadcasts.pending = map[uint64]*broadcast{}
-	s.moved = sync.NewCond(&s.mu)
+	s.failures, s.flushing = map[rpc.Handle]*failure{}, map[rpc.Handle]bool{}
+	s.moved, s.flushed = sync.NewCond(&s.mu), sync.NewCond(&s.mu)
 	s.life, s.end = context.WithCancelCause(context.Background())
 	defer func() {
 		if err != nil {

@@ -30,6 +30,7 @@ type session struct {
 	done          uint64 // changes up to this stamp need not be carried out
 	next          uint64 // in a recovery: the stamp that waits for its turn
 	stable        uint64 // as it is told
+	syncFailure   uint64 // see failSyncs
 
 	spares    map[string]rpc.Entry // by name, those that this server has made
 	reserving int                  // so many more are being made
@@ -150,6 +151,9 @@ func (s *Server) evict(c *session, why string) {
 			_ = unix.Fsync(dir)
 			closeFD(dir)
 		})
+	}
+	for h := range s.failures {
+		s.dismissFailure(c, h)
 	}
 	s.loseMappings(c)
 	s.wake(s.locks.Reclaim(c.node, nil))

@@ -31,6 +31,9 @@ func (s *Server) release(l *link, r *rpc.Request) {
 	} else if s.files.signed(r.File) {
 		l.uses[r.File] = r.Use
 	}
+	if r.Token == token.None && !mayBeOpen(r.File, r.Use) {
+		s.dismissFailure(l.session, r.File)
+	}
 	s.dispatchFor(l, s.tokens.Release(l.node, r.File, r.Token, time.Now()))
 	if !s.tokens.Busy(r.File) {
 		delete(s.history.dirs, r.File)
@@ -110,6 +113,7 @@ func (s *Server) uses(h rpc.Handle, but *session) (all rpc.Use) {
 // gone forgets a file that was removed.
 func (s *Server) gone(h rpc.Handle) {
 	s.files.forget(h)
+	delete(s.failures, h)
 	delete(s.history.dirs, h)
 	s.dispatch(s.tokens.Remove(h))
 }

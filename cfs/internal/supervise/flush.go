@@ -37,18 +37,20 @@ type Flusher struct {
 	Cluster *cluster.Cluster
 	Daemon  *cfsd.Control
 	Log     *slog.Logger
+
+	syncs overlappingFlushes
 }
 
 // Register adds the flush methods for other nodes and for the cfs daemon.
 func (f *Flusher) Register(s *api.Server) {
 	f.Cluster.Transport().HandleStream(methodFlush, ics.Streaming(f.serveFlush))
-	cfsd.HandleFlushPeers(s, f.flushPeers)
+	cfsd.HandleFlushPeers(s, func(ctx context.Context, name string) error { return f.flushPeers(ctx, name, true) })
 }
 
 // Flush waits until the writes of all nodes to a file system are on its server's disk. An empty name means all file
 // systems.
 func (f *Flusher) Flush(ctx context.Context, name string) error {
-	return errors.Join(f.flushPeers(ctx, name), f.Daemon.Flush(ctx, name))
+	return errors.Join(f.flushPeers(ctx, name, true), f.Daemon.Flush(ctx, name))
 }
 
 // flushReply is the result of methodFlush.
@@ -60,10 +62,11 @@ type flushReply struct {
 }
 
 // flushPeers is Flush without this node. If other nodes may have data, it waits until this node is in the cluster.
-func (f *Flusher) flushPeers(ctx context.Context, name string) error {
+// If report is set, it also returns and consumes their earlier failures.
+func (f *Flusher) flushPeers(ctx context.Context, name string, report bool) error {
 	for range retry.Until(ctx, firstFlushRetry, lastFlushRetry) {
 		if f.Cluster.Serving().Load().OK {
-			if done, err := f.flushMembers(ctx, name); done {
+			if done, err := f.flushMembers(ctx, name, report); done {
 				return err
 			}
 		} else if f.Daemon.Alone(ctx, name) {
@@ -74,7 +77,7 @@ func (f *Flusher) flushPeers(ctx context.Context, name string) error {
 }
 
 // flushMembers flushes the other members. It is not done if ctx ends or this node loses the cluster.
-func (f *Flusher) flushMembers(ctx context.Context, name string) (done bool, err error) {
+func (f *Flusher) flushMembers(ctx context.Context, name string, report bool) (done bool, err error) {
 	nodes := f.Cluster.Members().Load().Nodes
 	replies, interrupted := make([]flushReply, len(nodes)), make([]bool, len(nodes))
 	var wg sync.WaitGroup
@@ -96,7 +99,9 @@ func (f *Flusher) flushMembers(ctx context.Context, name string) (done bool, err
 		if r.Errno != 0 {
 			err = errors.Join(err, r.Errno)
 		}
-		err = errors.Join(err, cfsd.UnreportedFailure(name, nodes[i].Node, r.Earlier))
+		if report {
+			err = errors.Join(err, cfsd.UnreportedFailure(name, nodes[i].Node, r.Earlier))
+		}
 	}
 	return true, err
 }
@@ -145,15 +150,18 @@ func (f *Flusher) FlushDevice(ctx context.Context, device string) error {
 	table, err := os.ReadFile("/proc/self/mountinfo")
 	for _, m := range proc.Mounts(string(table)) {
 		if m.Kind == api.KindCFS && m.Dev == device {
-			return f.Flush(ctx, m.Source)
+			return f.syncs.run(ctx, m.Source, func() error { return f.Flush(ctx, m.Source) })
 		}
 	}
 	return err
 }
 
 // FlushForUnmount flushes a disk on all nodes. It only logs an error: as on Linux, a failing disk can be unmounted.
+// It leaves earlier failures for syncfs(2), because the unmount may be refused.
 func (f *Flusher) FlushForUnmount(ctx context.Context, m cfsd.Mount) {
-	if err := f.Flush(ctx, m.Name()); err != nil && ctx.Err() == nil {
+	peers := f.flushPeers(ctx, m.Name(), false)
+	_, own := f.Daemon.FlushForPeer(ctx, m.Name())
+	if err := errors.Join(peers, own); err != nil && ctx.Err() == nil {
 		f.Log.Error("cannot flush data to a disk that is being unmounted", "op", "umount", "dir", m.Dir, "err", err)
 	}
 }

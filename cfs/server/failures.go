@@ -1,0 +1,110 @@
+package server
+
+import (
+	"errors"
+	"math/rand/v2"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+// failure is the latest loss of acknowledged changes to a file. The first Fsync reports it, and so does the next Fsync
+// of each node that may have had the file open then.
+type failure struct {
+	id    uint64
+	errno unix.Errno
+	due   map[*session]bool // sessions that have not confirmed the report; nil before the first report
+}
+
+// newFailureID returns a nonzero number that differs from those of earlier servers.
+func newFailureID() uint64 { return rand.Uint64() | 1 }
+
+// failFiles records a loss for fsync(2).
+func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
+	if e == unix.ESTALE { // a client would conclude that there is nothing to sync
+		e = unix.EIO
+	}
+	for _, h := range files {
+		if s.files.signed(h) {
+			s.failures[h] = &failure{id: newFailureID(), errno: e}
+		}
+	}
+}
+
+// failSyncs records a loss for syncfs(2).
+func (s *Server) failSyncs() {
+	for _, c := range s.sessions {
+		c.syncFailure = newFailureID()
+	}
+}
+
+// reportFailure puts the failure of a file into the reply to Fsync, if it is due.
+func (s *Server) reportFailure(l *link, r *rpc.Request, reply *rpc.Reply) {
+	f := s.failures[r.File]
+	if f == nil || !l.current() {
+		return
+	}
+	if f.due == nil {
+		f.due = map[*session]bool{l.session: true}
+		for _, c := range s.sessions {
+			if mayBeOpen(r.File, c.uses[r.File]) || s.tokens.Held(c.node, r.File) != token.None {
+				f.due[c] = true
+			}
+		}
+	}
+	if f.due[l.session] && r.Offset != f.id {
+		reply.Errno, reply.Count = f.errno, f.id
+	}
+	if r.Offset == f.id || r.Length != rpc.Confirms {
+		s.dismissFailure(l.session, r.File)
+	}
+}
+
+// mayBeOpen interprets the use of a file. Clients do not see the opens of a directory.
+func mayBeOpen(h rpc.Handle, use rpc.Use) bool {
+	return use&rpc.Open != 0 || use != 0 && rpc.Type(h) == unix.S_IFDIR
+}
+
+// dismissFailure ends the reports of a file's failure to one session, unless the failure is still unreported.
+func (s *Server) dismissFailure(c *session, h rpc.Handle) {
+	if f := s.failures[h]; f != nil && f.due[c] {
+		if delete(f.due, c); len(f.due) == 0 {
+			delete(s.failures, h)
+		}
+	}
+}
+
+// flushFile calls flush on a file and records its error, which the kernel reports only once. Calls for one file take
+// turns, so none succeeds before the error of another is recorded. It releases Server.mu.
+func (s *Server) flushFile(h rpc.Handle, flush func(fd int) error) error {
+	for s.flushing[h] {
+		s.flushed.Wait()
+	}
+	s.flushing[h] = true
+	s.mu.Unlock()
+	opened := false
+	err := s.files.with(h, false, func(f *file) error {
+		opened = opens(h)
+		return flush(f.fd)
+	})
+	s.mu.Lock()
+	delete(s.flushing, h)
+	s.flushed.Broadcast()
+	if opened && err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: the file system has no fsync
+		s.failFiles(errno(err), h)
+	}
+	return err
+}
+
+// findFailures records the files for which a checkpoint has failed, before the kernel evicts their inodes and errors.
+// It releases Server.mu.
+func (s *Server) findFailures(files []rpc.Handle) {
+	check := func(fd int) error { return unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WAIT_AFTER) }
+	for _, h := range files {
+		if rpc.Type(h) == unix.S_IFREG && !s.Lost() {
+			_ = s.flushFile(h, check) // it records the error
+		}
+	}
+}
