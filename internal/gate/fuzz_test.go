@@ -33,7 +33,7 @@ func FuzzRequest(f *testing.F) {
 		}
 		n := notificationOf(arch, nr, [6]uint64{a, b, c, d, e, g})
 		row := rows.of(&n)
-		if row == nil {
+		if row == nil || aboutStorage(row) { // these are never sent to another node
 			return
 		}
 		m := &fake{start: 1 << 16, data: data, written: map[uint64]byte{}}

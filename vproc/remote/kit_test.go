@@ -10,6 +10,7 @@ import (
 	"net/rpc"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -56,7 +57,7 @@ func TestMain(m *testing.M) {
 	case os.Getenv(insideEnv) != "" || os.Getuid() != 0:
 		os.Exit(m.Run())
 	}
-	cmd := inNamespace(`"$0" "$@"; exit $?`, os.Args[1:]...)
+	cmd := inNamespace(`trap : INT; "$0" "$@"; exit $?`, os.Args[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	path, stop, err := startHomes()
 	if err != nil {
@@ -64,6 +65,7 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	cmd.Env = append(os.Environ(), insideEnv+"="+path)
+	signal.Notify(make(chan os.Signal, 1), os.Interrupt) // the tests get it too, and decide the exit status
 	err = cmd.Run()
 	stop()
 	var exit *exec.ExitError
