@@ -82,7 +82,10 @@ func Start(p *Program) (pid int, pidfd int, err error) {
 	for i := range j.ops {
 		j.ops[i].must = 1
 	}
-	if pid, pidfd, err = j.start(p); err != nil {
+	if err := ReusePID(p.PID, func() (err error) {
+		pid, pidfd, err = j.start(p)
+		return err
+	}); err != nil {
 		return 0, -1, err
 	}
 	_ = j.results(calls) // what was not made follows a step that failed, or the execution

@@ -59,10 +59,7 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 
 // Zombie gives an occupied process a child of a PID that has ended as wait(2) is to tell.
 func (p *Process) Zombie(ctx context.Context, pid int, ws unix.WaitStatus) error {
-	var b Batch
-	b.Call(fmt.Sprintf("its child %d", pid), unix.SYS_CLONE3,
-		b.Words(unix.CLONE_PTRACE, 0, 0, 0, unix.SIGCHLD, 0, 0, 0, Bytes(int32(pid)), 1), 10*8)
-	if err := p.Main().Run(&b); err != nil {
+	if err := p.clone("its child", pid, unix.CLONE_PTRACE, unix.SIGCHLD); err != nil {
 		return err
 	}
 	child := &Thread{TID: pid, p: p}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 const (
@@ -91,13 +93,20 @@ func (t *Thread) runLoop(orders uint64) error {
 func (p *Process) NewThread(ctx context.Context, tid int) (*Thread, error) {
 	const flags = unix.CLONE_VM | unix.CLONE_FS | unix.CLONE_FILES | unix.CLONE_SIGHAND | unix.CLONE_THREAD |
 		unix.CLONE_SYSVSEM
-	var b Batch
-	b.Call(fmt.Sprintf("thread %d", tid), unix.SYS_CLONE3,
-		b.Words(flags, 0, 0, 0, 0, 0, 0, 0, Bytes(int32(tid)), 1), 10*8)
 	t := &Thread{TID: tid, p: p}
-	if err := p.Main().Run(&b); err != nil {
+	if err := p.clone("thread", tid, flags, 0); err != nil {
 		return nil, err
 	}
 	p.Threads = append(p.Threads, t)
 	return t, t.awaitStop(ctx)
+}
+
+// clone makes the main thread call clone3(2) for a task with the given ID. what names that task in errors.
+func (p *Process) clone(what string, id, flags int, exit unix.Signal) error {
+	return sys.ReusePID(id, func() error {
+		var b Batch
+		b.Call(fmt.Sprintf("%s %d", what, id), unix.SYS_CLONE3,
+			b.Words(flags, 0, 0, 0, exit, 0, 0, 0, Bytes(int32(id)), 1), 10*8)
+		return p.Main().Run(&b)
+	})
 }

@@ -201,6 +201,7 @@ func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 		}
 		return has, nil
 	}
+	_, killed := m.dying[pid]
 	m.awaitEnd(pid)
 	if len(m.all) >= maxStandIns {
 		return nil, unplaceable("the limit of %d placeholder processes is reached", maxStandIns)
@@ -217,6 +218,12 @@ func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 		// A call in the name of its owner has the number for some microseconds (sys.Deputize).
 		time.Sleep(cloneAgain)
 		e, made, err = m.clone(by, pid, flags, exit, w)
+	}
+	if e == unix.EEXIST && killed {
+		_ = sys.ReusePID(int(pid), func() error { // the result is in e
+			e, made, err = m.clone(by, pid, flags, exit, w)
+			return e
+		})
 	}
 	switch {
 	case err != nil:

@@ -111,12 +111,16 @@ func (t *tracee) execute(path string) error {
 }
 
 // fork is clone3(2) for a PID; 0: for any.
-func (t *tracee) fork(pid int, exit unix.Signal) (int, error) {
+func (t *tracee) fork(pid int, exit unix.Signal) (child int, err error) {
 	args := sys.CloneArgs(0, exit, 0, 0)
 	if pid != 0 {
 		args = sys.CloneArgs(0, exit, t.registers.SP+uint64(len(args)), 1)
 	}
-	return t.call(unix.SYS_CLONE3, append(args, inject.Bytes(int64(pid))...), len(args))
+	err = sys.ReusePID(pid, func() (err error) {
+		child, err = t.call(unix.SYS_CLONE3, append(args, inject.Bytes(int64(pid))...), len(args))
+		return err
+	})
+	return child, err
 }
 
 // forkTwice is fork by a child that ends.
