@@ -304,6 +304,11 @@ func (d *differ) copyRange(from int) {
 	}
 	source, size := d.extent()
 	target, _ := d.extent()
+	if inos := d.sides[0].inos; inos[from] == inos[to] {
+		// copy_file_range(2) specifies EINVAL for ranges that overlap. Whether the kernel tolerates an overlap beyond
+		// the end of the file depends on the size that it has cached.
+		size = min(size, int(max(source-target, target-source)))
+	}
 	d.do(fmt.Sprintf("copy #%d %d+%d to #%d %d", from, source, size, to, target), func(s *side) outcome {
 		in, out := source, target
 		for {
