@@ -123,7 +123,7 @@ func (q request) checkLocal(name string, node uint64) error {
 		return err
 	}
 	defer release()
-	if theirs != nil {
+	if homeOf(theirs.GetNode()) != 0 {
 		return unix.ENOTUNIQ
 	}
 	if _, earlier, err := q.localElsewhere(name); err != nil || earlier {

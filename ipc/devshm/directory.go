@@ -26,23 +26,25 @@ func (s *Server) elsewhere(found names.Found) *Attr {
 
 // find is the file of a name: this node's, if it has one.
 func (q request) find(dir uint64, name string) (*Attr, error) {
-	a, err := q.findHere(dir, name)
-	if dir != fuse.Root || !errors.Is(err, unix.ENOENT) {
-		return a, err
+	for missing := false; ; {
+		a, err := q.findHere(dir, name)
+		if missing || dir != fuse.Root || !errors.Is(err, unix.ENOENT) {
+			return a, err
+		}
+		q.Detach()
+		found, err := q.s.names.Find(q.ctx, name)
+		if err != nil {
+			return nil, unix.EIO
+		}
+		if a = q.s.elsewhere(found); a != nil {
+			return a, nil
+		}
+		missing = found.Node != q.s.host.Self
 	}
-	q.Detach()
-	found, err := q.s.names.Find(q.ctx, name)
-	if err != nil {
-		return nil, unix.EIO
-	}
-	if a = q.s.elsewhere(found); a == nil {
-		return q.findHere(dir, name)
-	}
-	return a, nil
 }
 
-// claim is names.Table.Claim for a name of any directory: the file that another node has of it, if any.
-func (q request) claim(dir uint64, name string) (theirs *Attr, release func(), err error) {
+// claim is names.Table.Claim for a name of any directory. It returns the shared file of that name, if any.
+func (q request) claim(dir uint64, name string) (shared *Attr, release func(), err error) {
 	if dir != fuse.Root {
 		return nil, func() {}, nil
 	}
@@ -51,7 +53,10 @@ func (q request) claim(dir uint64, name string) (theirs *Attr, release func(), e
 	if err != nil {
 		return nil, nil, unix.EIO
 	}
-	return q.s.elsewhere(found), release, nil
+	if shared = q.s.elsewhere(found); found.Node == q.s.host.Self {
+		shared = &Attr{} // at this node
+	}
+	return shared, release, nil
 }
 
 func (q request) lookup() error {
@@ -100,12 +105,12 @@ func (q request) create(o owner) error {
 		taken = unix.ESTALE // the kernel begins anew, and looks at the permissions of what it finds
 	}
 	if q.Op != fuse.Tmpfile {
-		theirs, release, err := q.claim(q.Node, q.Name)
+		existing, release, err := q.claim(q.Node, q.Name)
 		if err != nil {
 			return err
 		}
 		defer release()
-		if theirs != nil {
+		if existing != nil {
 			return taken
 		}
 		if err := q.checkShared(q.Node, q.Name); err != nil {
@@ -138,21 +143,58 @@ func (q request) create(o owner) error {
 }
 
 func (q request) remove() error {
-	a, err := q.find(q.Node, q.Name)
-	if err != nil {
-		return err
-	}
 	r := &Request{Op: uint32(fuse.Unlink), Node: q.Node, Name: []byte(q.Name)}
 	if q.Op == fuse.Rmdir {
 		r.Flags = unix.AT_REMOVEDIR
 	}
-	_, err = q.do(homeOf(a.GetNode()), r)
-	return err
+	for tried := uint64(0); ; { // a rename may give the name to another node's file
+		a, err := q.find(q.Node, q.Name)
+		if err != nil || a.GetNode() == tried {
+			return cmp.Or[error](err, unix.ENOENT)
+		}
+		tried = a.GetNode()
+		if _, err = q.do(homeOf(tried), r); !errors.Is(err, unix.ENOENT) {
+			return err
+		}
+	}
+}
+
+// lockRename excludes other renames of the request's names in the root. A claim excludes others only from a name
+// that does not exist.
+func (q request) lockRename() (unlock func(), _ error) {
+	var locked []string
+	if q.NodeIn().Node == fuse.Root {
+		if locked = append(locked, q.Name2); q.Node == fuse.Root {
+			locked = append(locked, q.Name)
+		}
+	}
+	slices.Sort(locked)
+	var releases []func()
+	unlock = func() {
+		for _, release := range releases {
+			release()
+		}
+	}
+	for _, name := range slices.Compact(locked) {
+		q.Detach()
+		_, release, err := q.s.renames.Claim(q.ctx, name)
+		if err != nil {
+			unlock()
+			return nil, unix.EIO
+		}
+		releases = append(releases, release)
+	}
+	return unlock, nil
 }
 
 // rename leaves a file at its home. If another node has the new name, that loses it just afterwards.
 func (q request) rename() error {
 	to := q.NodeIn()
+	unlock, err := q.lockRename()
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	moved, err := q.find(q.Node, q.Name)
 	if err != nil {
 		return err
@@ -178,6 +220,9 @@ func (q request) rename() error {
 	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
 		Name2: []byte(q.Name2), Flags: to.Flags})
+	if home != 0 || apart {
+		q.s.names.Moved(q.Name2)
+	}
 	if err == nil && home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
 		_, err = q.s.tmpfs.make(q.Node, q.Name, owner{q.UID, q.GID, unix.S_IFCHR}, func(int) error { return nil })
 	}
@@ -196,18 +241,21 @@ func (q request) link() error {
 	if homeOf(node) != 0 && q.Node != fuse.Root {
 		return unix.EXDEV
 	}
-	theirs, release, err := q.claim(q.Node, q.Name)
+	existing, release, err := q.claim(q.Node, q.Name)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if _, err := q.s.tmpfs.lookup(q.Node, q.Name); theirs != nil || err == nil {
+	if _, err := q.s.tmpfs.lookup(q.Node, q.Name); existing != nil || err == nil {
 		return unix.EEXIST
 	}
 	if err := q.checkNewName(node, q.Node, q.Name); err != nil {
 		return err
 	}
 	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name)})
+	if homeOf(node) != 0 {
+		q.s.names.Moved(q.Name)
+	}
 	if err == nil {
 		q.Entry(q.s.entry(reply.GetAttr()))
 	}

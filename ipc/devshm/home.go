@@ -101,6 +101,7 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 			return fail(unix.ENOENT)
 		}
 		r.Node = fuse.Root
+		s.names.Moved(string(r.GetName())) // the caller may have given the name to another node's file
 		defer s.forgetName(string(r.GetName()))
 	default:
 		if r.Node = s.own(r.GetNode()); r.GetNode() == 0 {

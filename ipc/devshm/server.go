@@ -39,6 +39,7 @@ type Server struct {
 	inView  func(context.Context, func() error) error
 	conn    *fuse.Conn
 	names   *names.Table
+	renames *names.Table // has no names, so that a claim is a lock
 	pages   *dsm.Service
 	device  uint64      // of the mount
 	asked   atomic.Bool // since the role last looked whether it can end
@@ -94,6 +95,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 		s.end(err)
 	}
 	s.names = names.New(h, "devshm", s.has)
+	s.renames = names.New(h, "devshm-rename", func(string) ([]byte, bool) { return nil, false })
 	h.Transport.Handle(methodDo, ics.Unary(s.serve))
 	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
 	h.Calls.Handle(call.MmapX64, s.mmap)

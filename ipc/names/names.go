@@ -5,12 +5,15 @@
 // intent in replies, and then queries the other nodes. If two nodes see each other's intent, the higher-numbered node
 // backs off (Dekker's algorithm).
 //
-// Looking up a non-local name costs one call to every other node, in parallel. These calls are the only goroutines.
+// Looking up a non-local name costs one call to every other node, in parallel, and more if the name is missing and
+// names have moved (moves.go). These calls are the only goroutines.
+//
 // Table.mu is a leaf lock. The package must never assume that an unresponsive node does not have the name.
 package names
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"time"
 
@@ -23,7 +26,7 @@ import (
 	"ssi/internal/retry"
 )
 
-// The first byte of an answer. What the node tells of a name that it has follows.
+// The first byte of an answer. The value of the name follows if the node has it, and otherwise a version.
 const (
 	lacks = iota
 	has
@@ -36,8 +39,10 @@ type Table struct {
 	method string
 	local  func(name string) (value []byte, ok bool)
 
-	mu     sync.Mutex
-	claims map[string]*claim
+	mu       sync.Mutex
+	claims   map[string]*claim
+	versions [buckets]string             // this node's; see Moved
+	seen     [buckets]map[id.Node]string // those of other nodes, from the last query; the maps do not change
 }
 
 // claim is this node's wish to make a name.
@@ -66,10 +71,12 @@ func (t *Table) answer(_ context.Context, name *wrapperspb.BytesValue) (*wrapper
 	t.mu.Unlock()
 	if value, ok := t.local(string(name.GetValue())); ok {
 		return wrapperspb.Bytes(append([]byte{has}, value...)), nil
-	} else if making {
-		return wrapperspb.Bytes([]byte{makes}), nil
 	}
-	return wrapperspb.Bytes([]byte{lacks}), nil
+	answer := append([]byte{lacks}, t.version(string(name.GetValue()))...) // last: it changes before the name goes
+	if making {
+		answer[0] = makes
+	}
+	return wrapperspb.Bytes(answer), nil
 }
 
 // Find looks for a name, on this node first.
@@ -80,6 +87,24 @@ func (t *Table) Find(ctx context.Context, name string) (Found, error) {
 
 // ask is Find, and the least other node that wants to make the name, or 0.
 func (t *Table) ask(ctx context.Context, name string) (found Found, rival id.Node, err error) {
+	seen := &t.seen[bucketOf(name)]
+	t.mu.Lock()
+	before := *seen
+	t.mu.Unlock()
+	for {
+		now := map[id.Node]string{}
+		if found, rival, err = t.query(ctx, name, now); err != nil || found.Node != 0 || maps.Equal(before, now) {
+			return found, rival, err
+		}
+		t.mu.Lock()
+		*seen, before = now, now
+		t.mu.Unlock()
+	}
+}
+
+// query is one round of ask. It stores the versions of the negative answers.
+func (t *Table) query(ctx context.Context, name string,
+	versions map[id.Node]string) (found Found, rival id.Node, err error) {
 	if value, ok := t.local(name); ok {
 		return Found{t.host.Self, value}, 0, nil
 	}
@@ -92,6 +117,9 @@ func (t *Table) ask(ctx context.Context, name string) (found Found, rival id.Nod
 		return answer.GetValue(), err
 	})
 	for n, answer := range answers {
+		if len(answer) > 1 && answer[0] != has {
+			versions[n] = string(answer[1:])
+		}
 		switch {
 		case len(answer) == 0:
 		case answer[0] == has && (found.Node == 0 || n < found.Node):

@@ -11,7 +11,7 @@ import (
 // TestDevShm: a file that a user creates in /dev/shm is the same file on all nodes.
 func TestDevShm(t *testing.T) {
 	t.Parallel()
-	c := harness.StartOneRoot(t, 3, "sysv.py", "devshm.py", "shmlocks.py", "shmtmpfs.py")
+	c := harness.StartOneRoot(t, 3, "sysv.py", "devshm.py", "shmlocks.py", "shmtmpfs.py", "shmrename.py")
 	c.Subtest("as on Linux", func(c *harness.Cluster) { asOnLinux(c, "devshm.py") })
 	c.Subtest("locks", func(c *harness.Cluster) { asOnLinux(c, "shmlocks.py") })
 	c.Subtest("locks of services", shmServiceLocks)
@@ -39,6 +39,7 @@ os.pwritev(f, [b"3\n"], 0, os.RWF_APPEND)'; cat /dev/shm/log; rm /dev/shm/log`, 
 rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	})
 	c.Subtest("name conflicts", shmNameConflicts)
+	c.Subtest("racing renames", shmRacingRenames)
 	c.Subtest("watched appends", shmWatchedAppends)
 	c.Subtest("size during events", shmSizeDuringEvents)
 	c.Subtest("roles die", shmRolesDie)

@@ -30,3 +30,11 @@ p = subprocess.Popen(["onnode", "1", "sh", "-c", "while read x; do echo >>log; e
 print(sum(p.stdin.write(b"\n") and p.stdout.read(1) and os.copy_file_range(f, to, 1) for _ in range(500)))
 p.communicate()'; rm log`, "^500\n$")
 }
+
+// A name that all nodes replace at once is never missing, and ends as one file.
+func shmRacingRenames(c *harness.Cluster) {
+	defer c.Script(1, "onall localview sh -c 'rm -f /dev/shm/*'")
+	c.Expect(nil, `cd /dev/shm; echo >f
+for n in 1 2 3; do onnode $n /usr/bin/python3 -S /srv/shmrename.py f 2>&1 & done; wait
+for n in 1 2 3; do onnode $n localview ls; done`, "^f\n$")
+}
