@@ -107,10 +107,7 @@ func (q request) findHere(dir uint64, name string) (*Attr, error) {
 
 // checkLocal fails if a node-local file in the root would hide a shared one.
 func (q request) checkLocal(name string, node uint64) error {
-	s, now := q.s, checked{node: node}
-	for _, n := range s.host.Others() {
-		now.lives = append(now.lives, s.host.Life(n))
-	}
+	s, now := q.s, checked{node: node, lives: q.s.otherLives()}
 	s.mu.Lock()
 	last := s.checked[name]
 	s.mu.Unlock()

@@ -47,11 +47,13 @@ func (q request) claim(dir uint64, name string) (theirs *Attr, release func(), e
 		return nil, func() {}, nil
 	}
 	q.Detach()
-	found, release, err := q.s.names.Claim(q.ctx, name)
+	end := q.s.beginClaim()
+	found, unclaim, err := q.s.names.Claim(q.ctx, name)
 	if err != nil {
+		end()
 		return nil, nil, unix.EIO
 	}
-	return q.s.elsewhere(found), release, nil
+	return q.s.elsewhere(found), func() { unclaim(); end() }, nil
 }
 
 func (q request) lookup() error {
@@ -60,6 +62,10 @@ func (q request) lookup() error {
 		return nil
 	}
 	a, err := q.find(q.Node, q.Name)
+	// A missing name has needed all nodes anyway. Checking now spares the lookups of a file that is created next.
+	if q.Node == fuse.Root && (a.regular() && err == nil || errors.Is(err, unix.ENOENT)) {
+		err = cmp.Or(q.checkUnique(q.Name), err)
+	}
 	if err == nil {
 		q.Entry(q.s.entry(a))
 	}

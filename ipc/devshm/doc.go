@@ -23,7 +23,8 @@
 // fanotify(7) events with up to maxGuarded helpers.
 //
 // file.solo is acquired first. Server.sharing and Server.appending are acquired before the lock of package dsm.
-// Server.sharing, lockTable.mu and Server.mu are acquired before held.mu. All others are leaf locks.
+// Server.sharing, lockTable.mu and Server.mu are acquired before held.mu. duplicates.surveying is acquired before
+// Server.mu. All others are leaf locks.
 //
 // # Limits
 //

@@ -93,7 +93,9 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		defer s.noteResized(r.GetNode())
 		return fail(s.raiseSize(ctx, r.GetNode(), r.GetSize()))
 	case op == fuse.Readdir:
-		return &Reply{Names: s.listShared()}, nil
+		return pageOf(s.listShared(), r), nil
+	case op == opSettle:
+		return &Reply{}, s.settle(ctx, r.GetEpoch())
 	case (op == fuse.Rename || op == fuse.Link) && !plain(string(r.GetName2())):
 		return fail(unix.EINVAL)
 	case op == fuse.Unlink || op == fuse.Rename:
@@ -205,6 +207,8 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 		err = s.content(ctx, r, reply)
 	case fuse.Getxattr, fuse.Listxattr, fuse.Setxattr, fuse.Removexattr:
 		reply.Data, err = s.serveXattr(r)
+	case fuse.Ioctl:
+		reply.Data, err = s.serveFlags(r)
 	case fuse.Unlink:
 		s.pin(node, name)
 		err = s.tmpfs.with(node, func(dir int) error { return unix.Unlinkat(dir, name, int(r.GetFlags())) })

@@ -67,7 +67,7 @@ func (q request) dispatch() (err error) {
 	case fuse.Flush:
 		err = q.unlockOwner(lockOwner{Number: q.CloseIn().Owner})
 	case fuse.Ioctl:
-		err = q.listLocks()
+		err = q.ioctl()
 	case fuse.Opendir, fuse.Readdir, fuse.Releasedir:
 		err = q.list()
 	case fuse.Readlink:

@@ -95,7 +95,7 @@ func (q request) changesFile() bool {
 		fuse.Mknod, fuse.Mkdir, fuse.Symlink, fuse.Link, fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2:
 		return true
 	}
-	return false
+	return q.setsFlags()
 }
 
 // checkHolder fails with EIO if the request would change any file for a process that may have lost a lock.

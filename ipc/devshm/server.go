@@ -53,6 +53,8 @@ type Server struct {
 	changed  chan string   // names that other nodes have changed
 	notifies chan struct{} // of capacity 1: resized has grown
 
+	duplicates duplicates
+
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners
 	fence   lockFence

@@ -3,6 +3,7 @@ package devshm
 import (
 	"encoding/binary"
 	"errors"
+	"maps"
 	"runtime"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/fuse"
+	"ssi/internal/sys"
 )
 
 const (
@@ -100,15 +102,29 @@ func (q request) inherit() (mode uint32) {
 		return in.Mode
 	}
 	// The kernel has applied the umask already (see terms). The system call still has the bits that it removed.
-	modeArgument := map[int]int{unix.SYS_OPENAT: 3, unix.SYS_MKDIRAT: 2, unix.SYS_MKNODAT: 2}
-	if runtime.GOARCH == "amd64" { // arm64 lacks these calls
-		const sysOpen, sysMkdir, sysCreat, sysMknod = 2, 83, 85, 133
-		modeArgument[sysOpen], modeArgument[sysMkdir], modeArgument[sysCreat], modeArgument[sysMknod] = 2, 1, 1, 1
-	}
-	if asked, ok := q.argument(modeArgument); ok && uint32(asked)&0o777&^in.Umask == in.Mode&0o777 {
+	if asked, ok := q.askedMode(); ok && uint32(asked)&0o777&^in.Umask == in.Mode&0o777 {
 		in.Mode |= uint32(asked) & 0o777
 	}
 	return in.Mode &^ (0o777 &^ aclMode(acl))
+}
+
+// askedMode returns the mode in the system call that creates a file.
+func (q request) askedMode() (mode uint64, ok bool) {
+	positions := map[int]int{unix.SYS_OPENAT: 3, unix.SYS_MKDIRAT: 2, unix.SYS_MKNODAT: 2}
+	if runtime.GOARCH == "amd64" { // arm64 lacks these calls
+		const open, mkdir, creat, mknod = 2, 83, 85, 133
+		// On x86-64, the calls with these numbers of i386 create no files.
+		const open32, creat32, mknod32, mkdir32, openat32, mkdirat32, mknodat32 = 5, 8, 14, 39, 295, 296, 297
+		maps.Copy(positions, map[int]int{open: 2, mkdir: 1, creat: 1, mknod: 1,
+			open32: 2, creat32: 1, mknod32: 1, mkdir32: 1, openat32: 3, mkdirat32: 2, mknodat32: 2})
+	}
+	if mode, ok = q.argument(positions); ok {
+		return mode, true
+	}
+	var how [16]byte // the flags and the mode of struct open_how
+	at, ok := q.argument(map[int]int{unix.SYS_OPENAT2: 2})
+	ok = ok && sys.ReadMemory(int(q.PID), at, how[:]) == len(how)
+	return binary.NativeEndian.Uint64(how[8:]), ok
 }
 
 // aclMode returns the permission bits that correspond to an ACL in the format of linux/posix_acl_xattr.h.

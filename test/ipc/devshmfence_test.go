@@ -13,7 +13,7 @@ import (
 func TestShmLockHomeDies(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
-	c.Script(3, ": >/dev/shm/lock")
+	c.Script(3, "echo first >/dev/shm/lock")
 	c.Script(1, "echo old >/dev/shm/remote")
 	c.Script(2, "echo old >/dev/shm/own")
 	const lock, wait = "flock -s /dev/shm/lock ", "echo holds; until [ -e /run/go ]; do sleep 0.1; done; "
@@ -35,7 +35,7 @@ m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[0] 
 	c.WaitOutput(3, "cat /run/home", "holds")
 	testkit.Must(t, c.Pause(c.Context(), 3))
 	c.WaitState(1, 3, api.Down)
-	c.Script(1, "flock /dev/shm/lock true")
+	c.Script(1, "cd /dev/shm; flock lock true && echo second >lock && ln lock link")
 	c.Must(2, "touch", "/run/go")
 	for name, job := range jobs {
 		c.ExpectEqual(name, c.WaitJob(2, name), job.want)
@@ -46,9 +46,11 @@ m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[0] 
 	c.Must(3, "touch", "/run/go")
 	c.ExpectEqual("a holder on the home node", c.WaitJob(3, "home"), "holds\n1")
 
-	// Both files now have the name, and their locks would not exclude each other.
+	// Both files now have the name. It fails on all nodes, as do locks, until one file is renamed.
 	c.WaitMatch(3, "localview ls /run/ssi/lock-claims | wc -l", "^0")
-	c.Expect(nil, "for n in 1 2 3; do onnode $n flock /dev/shm/lock true 2>&1; done; flock /dev/shm/remote onnode 3 rm /dev/shm/lock",
-		"^(.*No locks available\n){3}$")
+	c.Expect(nil, "for n in 1 2 3; do onnode $n cat /dev/shm/lock 2>&1; done; flock /dev/shm/link true 2>&1; true",
+		"^(.*not unique.*\n){3}.*No locks available\n$")
+	c.Expect(nil, `cd /dev/shm; flock remote onnode 3 localview mv /dev/shm/lock /dev/shm/saved
+for n in 1 2 3; do onnode $n cat saved lock; done`, "^(first\nsecond\n){3}$")
 	c.WaitMatch(3, "flock /dev/shm/lock sh -c 'echo new >>/dev/shm/remote'; cat /dev/shm/remote", "new")
 }

@@ -1,6 +1,6 @@
 # shmtmpfs.py NODE prints properties by which a program could tell /dev/shm from a tmpfs, for files created on a node. The output is the
 # same for every node and on plain Linux, for which NODE is "-".
-import ctypes, errno, itertools, mmap, os, shutil, stat, struct, subprocess, sys
+import ctypes, errno, fcntl, itertools, mmap, os, shutil, socket, stat, struct, subprocess, sys
 from sysv import Child, stranger
 
 RWF_NOAPPEND = 0x20
@@ -51,6 +51,30 @@ write = lambda: tried(lambda: os.write(os.open("file", os.O_WRONLY), b"x"))
 print("acl", stranger(write), os.setxattr(fd, "system.posix_acl_access", b"\2\0\0\0" + b"".join(struct.pack("HHi", *e) for e in sorted(entries))),
       os.chmod(fd, 0o6770), stranger(write), there("stat -c %a file"), os.setxattr(fd, "user.k", b"v" * 999), sorted(os.listxattr(fd)),
       len(os.getxattr(fd, "user.k")))
+
+GETFLAGS, SETFLAGS, FSGETXATTR, NODUMP, NOATIME, COMPRESS = 0x80086601, 0x40086602, 0x801c581f, 0x40, 0x80, 4
+for f, flags in itertools.product((fd, os.open("dir", os.O_RDONLY)), (NODUMP | NOATIME, COMPRESS, 0)):
+    chattr = lambda: tried(fcntl.ioctl, f, SETFLAGS, struct.pack("i", flags))
+    print("flags", stranger(chattr), chattr(), tried(fcntl.ioctl, f, GETFLAGS, bytes(4)),
+          tried(fcntl.ioctl, f, FSGETXATTR, bytes(28)))
+
+
+def creat32(path):
+    """creat(path, 0o666) through the system calls of i386."""
+    page = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE | 0x40, 7)  # MAP_32BIT
+    at = ctypes.addressof(ctypes.c_char.from_buffer(page))
+    # push rbx; mov eax, 8; mov ebx, path; mov ecx, mode; int 0x80; pop rbx; ret
+    page.write(struct.pack("<BBIBIBI4s", 0x53, 0xb8, 8, 0xbb, at + 20, 0xb9, 0o666, b"\xcd\x80\x5b\xc3") + path)
+    ctypes.CFUNCTYPE(None)(at)()
+
+
+os.setxattr("dir", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pack("HHi", t, 7, -1) for t in (1, 4, 32)))
+umask = os.umask(0o77)
+libc.syscall(437, -100, b"dir/openat2", struct.pack("3Q", os.O_CREAT, 0o666, 0), ctypes.c_long(24))
+socket.socket(socket.AF_UNIX).bind("dir/bind")
+os.waitpid(os.fork() or creat32(b"dir/i386") or os._exit(0), 0)  # the kernel may lack these calls
+os.umask(umask)
+print("default acl", [tried(lambda: oct(os.stat("dir/" + name).st_mode)) for name in ("openat2", "bind", "i386")])
 
 changes = [lambda f: os.write(f, b"x"), lambda f: os.ftruncate(f, 1), lambda f: os.posix_fallocate(f, 0, 9),
            lambda f: os.copy_file_range(copy, f, 1, 0), lambda f: os.fchown(f, -1, -1), lambda f: os.fchown(f, -1, 4711), os.utime]
