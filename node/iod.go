@@ -55,6 +55,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, unix.MADV_WIPEONFORK, postcopy.WipeOnFork)
 	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, call.GuardInstall, postcopy.InstallGuard)
 	h.Calls.Handle(unix.SYS_PROCESS_MADVISE, postcopy.InstallGuard)
+	h.Calls.Handle(unix.SYS_IO_URING_SETUP, postcopy.SetUpRing)
 	ipc.Register(h)
 	return parts
 }

@@ -6,6 +6,8 @@ import (
 	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
 )
 
 // Of the mappings that are caught the Desk is told only those of one file system: that whose device number the link
@@ -23,6 +25,16 @@ func Device(dir int, path string) (string, error) {
 // mapsShared reports whether a call of mmap(2) is for the Desk.
 func (c *caught) mapsShared() bool {
 	return onShm(c.g.ids.dir, strconv.Itoa(int(c.n.TID))+"/fd/"+strconv.Itoa(int(int32(c.n.Args[4]))))
+}
+
+// mapsRing reports whether a call maps the submission entries of an io_uring(7) instance.
+func (c *caught) mapsRing() bool {
+	const entries = 0x10000000 // IORING_OFF_SQES
+	if deskNumber(&c.n) != call.MmapX64 || c.n.Args[5] != entries {
+		return false
+	}
+	file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", c.n.TID, int32(c.n.Args[4]))) // the kernel reports EBADF
+	return file == "anon_inode:[io_uring]"
 }
 
 // gconvSize is the length of the one file that most programs map as shared: the C library's list of character sets,

@@ -79,6 +79,8 @@ type GuestProcess interface {
 type HomeProcess interface {
 	// PrepareSurrogate checks that the surrogate can become the process again. After success, cleanup must be called.
 	PrepareSurrogate(dump *image.Process) (cleanup func(), err error)
+	// InspectSurrogate stops the prepared surrogate while it calls f on the thread that traces it.
+	InspectSurrogate(f func()) error
 	// ReplaceSurrogate irreversibly turns the surrogate into an idle root process, and calls restore as Create does.
 	// On error the process is killed.
 	ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error

@@ -116,9 +116,7 @@ func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) 
 	case m.pageServer == nil:
 	case !slices.Contains(lacks, image.Pulls):
 		m.pageServer.Close()
-		if m.pageServer, m.result.Later = nil, 0; m.Memory == api.MemoryPost {
-			return fmt.Errorf("cannot use post-copy: node %d does not support it", m.To)
-		}
+		m.pageServer, m.result.Later = nil, 0
 	case m.result.Memory == api.MemoryPre:
 		m.result.Memory = api.MemoryBoth
 	default:
@@ -180,8 +178,18 @@ func (p *pageService) awaitPull(ctx context.Context, pid id.PID) {
 	}
 }
 
-// CanPull implements image.Puller.
-func (t *target) CanPull() bool { return t.engine.pages.CanPull() }
+// CanPull implements image.Puller. The process inherits the seccomp filter of the task in which it is restored.
+func (t *target) CanPull() bool {
+	if !t.engine.pages.CanPull() {
+		return false
+	}
+	if !t.atHome {
+		return postcopy.Guarded(int(t.pid))
+	}
+	guarded := false
+	err := t.cmd.InspectSurrogate(func() { guarded = postcopy.Guarded(int(t.pid)) })
+	return err == nil && guarded
+}
 
 // Pull implements image.Puller.
 func (t *target) Pull(uffd int, areas, pages []uint64) (err error) {

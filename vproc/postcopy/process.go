@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/gate"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 )
@@ -38,33 +37,26 @@ func isServed(pid int, start, end uint64) bool {
 }
 
 // Await waits until a process has all its pages, for Patience at most. Any process of root may.
-func Await(ctx context.Context, pid int) { awaitRange(ctx, pid, 0, math.MaxUint64) }
-
-// WipeOnFork handles madvise(2) with MADV_WIPEONFORK, of which userfaultfd(2) has no event: a child would be given the
-// pages that its parent still lacks. The call waits for these pages, and fails with EAGAIN after Patience.
-func WipeOnFork(ctx context.Context, c *gate.Call) {
-	if c.Aside(); !awaitRange(ctx, c.TID, c.Args[0], c.Args[0]+c.Args[1]) && ctx.Err() == nil {
-		c.Fail(unix.EAGAIN)
-	}
-}
-
-// awaitRange is Await for the pages between two addresses, and reports whether they have arrived.
-func awaitRange(ctx context.Context, pid int, start, end uint64) bool {
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
-	if slices.ContainsFunc(fds, func(fd int) bool {         // it serves itself
-		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
-		return file == "anon_inode:[userfaultfd]"
-	}) {
-		return true
+func Await(ctx context.Context, pid int) {
+	if servesItself(pid) {
+		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
 	for range retry.Until(ctx, 2*time.Millisecond, 200*time.Millisecond) {
-		if !isServed(pid, start, end) {
-			return true
+		if !isServed(pid, 0, math.MaxUint64) {
+			return
 		}
 	}
-	return false
+}
+
+// servesItself reports whether a process has a userfaultfd of its own.
+func servesItself(pid int) bool {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	return slices.ContainsFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		return file == "anon_inode:[userfaultfd]"
+	})
 }
 
 // kill ends the processes of spaces that are lost, first that of a PID, and returns which they were.

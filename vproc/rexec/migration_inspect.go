@@ -1,0 +1,20 @@
+package rexec
+
+import (
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+)
+
+func (in *incoming) InspectSurrogate(f func()) error {
+	if h := in.runner.callers.lookup(in.p.pid); h != nil && h.surrogate() != nil {
+		return h.surrogate().Inspect(f)
+	}
+	return sys.OnThread(func() error {
+		p, err := image.Seize(in.runner.ctx, int(in.p.pid), nil)
+		if err != nil {
+			return err
+		}
+		f()
+		return p.Release()
+	})
+}
