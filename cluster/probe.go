@@ -39,6 +39,7 @@ func (c *Cluster) registerProbe() {
 	c.transport.Handle(machineMethod, ics.Unary(c.serveMachine))
 	c.transport.Handle(standingMethod, ics.Unary(c.serveStanding))
 	c.transport.Handle(cleanedMethod, ics.Unary(c.serveCleaned))
+	c.transport.Handle(readmitMethod, ics.JSON(c.serveReadmit))
 }
 
 // Ping checks that another node answers within probeTimeout.

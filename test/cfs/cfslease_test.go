@@ -31,24 +31,53 @@ func refusesStaleWriter(c *harness.Cluster, n id.Node) {
 func TestCFSUnreachableServer(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
+	expelsBehindCut(c, 5-electClient(c))
+}
+
+// TestCFSServerUnreachableFromLeader: the outcome is the same if that node is the leader, which first declares the
+// server dead.
+func TestCFSServerUnreachableFromLeader(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	expelsBehindCut(c, electClient(c))
+}
+
+// TestCFSServersUnreachableFromEachOther: the root's server also prevails over a leader that serves another disk.
+func TestCFSServersUnreachableFromEachOther(t *testing.T) {
+	t.Parallel()
+	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
+	c := harness.StartCFS(t, 3)
+	leader := electClient(c)
+	c.Script(leader, "mknod /dev/d b "+device+"; mkdir /srv/d; mount /dev/d /srv/d; echo shared >/srv/d/file")
+	c.WaitOutput(1, "cat /srv/d/file", "shared")
+	expelsBehindCut(c, leader)
+}
+
+// electClient makes node 2 or 3 the leader and returns it.
+func electClient(c *harness.Cluster) id.Node {
 	c.WaitSettled(3)
-	leader := c.WaitState(2, 1, api.Up).InitNode
-	if leader == 1 { // the leader must reach both ends of the link
-		testkit.Must(t, c.Pause(c.Context(), 1))
-		leader = c.WaitState(2, 1, api.Down).InitNode
-		testkit.Must(t, c.Resume(c.Context(), 1))
-		c.WaitState(2, 1, api.Up)
+	if c.WaitState(2, 1, api.Up).InitNode == 1 {
+		testkit.Must(c.T, c.Pause(c.Context(), 1))
+		c.WaitState(2, 1, api.Down)
+		testkit.Must(c.T, c.Resume(c.Context(), 1))
 	}
-	far := 5 - leader
+	return c.WaitState(2, 1, api.Up).InitNode
+}
+
+// expelsBehindCut cuts the link between node 1 and the client far, and expects the other client to keep working.
+func expelsBehindCut(c *harness.Cluster, far id.Node) {
+	near := 5 - far
 	c.StartJob(far, "writer", staleWriter)
 	c.WaitOutput(far, "cat /run/writer", "holds")
-	testkit.Must(t, c.Cut(c.Context(), 1, far, false))
-	c.StartJob(leader, "next", "flock /srv/lock sh -c 'echo new >/srv/data'")
-	c.WaitJob(leader, "next")
-	c.WaitOutput(leader, "ssi status", "cannot reach node 1, the server of /, and stays COMINGUP")
-	c.WaitState(leader, far, api.ComingUp)
-	testkit.Must(t, c.Heal(c.Context(), 0, 0))
-	c.WaitState(leader, far, api.Up)
+	c.StartJob(near, "next", "flock /srv/lock sh -c 'echo new >/srv/data'")
+	testkit.Must(c.T, c.Cut(c.Context(), 1, far, false))
+	c.WaitState(near, far, api.ComingUp)
+	c.WaitJob(near, "next")
+	c.WaitOutput(near, "ssi status", "cannot reach node 1, the server of /, and stays COMINGUP")
+	c.WaitState(near, far, api.ComingUp)
+	c.ExpectEqual("the leader", c.WaitState(near, 1, api.Up).InitNode.String(), near.String())
+	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
+	c.WaitState(near, far, api.Up)
 	refusesStaleWriter(c, far)
 }
 

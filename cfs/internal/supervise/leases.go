@@ -63,6 +63,7 @@ func (l *Leases) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { l.publish(ctx) })
+	wg.Go(func() { l.cluster.Readmit(ctx, l.soleRootServer) })
 	var suspects map[suspect]time.Time
 	for range retry.Until(ctx, troublePoll, troublePoll) {
 		ask, cancel := context.WithTimeout(ctx, HangTimeout)
@@ -153,7 +154,7 @@ func (l *Leases) Ready(ctx context.Context) bool {
 		if m.Node == l.cluster.Self() || l.cluster.Members().Load().Get(m.Node).State != member.Up {
 			continue
 		}
-		if l.cluster.Ping(ctx, m.Node) != nil {
+		if l.cluster.Ping(ctx, m.Node) != nil && !l.willExpel(ctx, m.Node) {
 			info.Wrong = fmt.Sprintf("it cannot reach node %d, the server of %s, and stays COMINGUP", m.Node, m.Dir)
 			info.Todo = "repair the network between the two nodes"
 			break
