@@ -56,6 +56,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	d, err = rexec.NewDaemon(rexec.DaemonConfig{
 		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, RunDir: keeper.RunDir, Log: log,
 		Context: contexts(log, keep), Retired: retired,
+		InView: func(f func() error) error { return procfs.InView(keep, f) },
 	})
 	if err != nil {
 		return fail(err)

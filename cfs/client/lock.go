@@ -10,6 +10,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/internal/fuse"
+	"ssi/internal/sys"
 )
 
 // lockOwner identifies the owner of a lock: a descriptor table or an open file, by the kernel's scrambled address.
@@ -56,6 +57,15 @@ func (q *request) lock(n *inode) unix.Errno {
 	defer q.addOwner(o, l)()
 	if q.Op == fuse.Setlk && q.reserved(n, l) {
 		return q.duplicateLock(n, l, l.PID)
+	}
+	if l.Flock {
+		for _, held := range q.locks.Locks(n.handle) { // a repeated request must not conflict with a reservation
+			if held.Flock && held.Owner == l.Owner && held.Type == l.Type {
+				if e := q.duplicateLock(n, held, sys.CFSNoPID); e != unix.EAGAIN {
+					return e
+				}
+			}
+		}
 	}
 	return q.setLock(n, l)
 }

@@ -17,7 +17,7 @@ func (q *request) ioctl(n *inode) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
-		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise}, in.Command) {
+		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias}, in.Command) {
 		return unix.ENOTTY
 	}
 	if o.locksLost {

@@ -1,8 +1,10 @@
 package client
 
 import (
+	"encoding/base64"
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -29,6 +31,9 @@ func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
 				Own: slices.Contains(o.owners, lockOwner{l.Owner, l.Flock})})
 		}
 		return q.answerLocks(len(all), all)
+	case command == sys.CFSGetAlias:
+		name := aliasPrefix + base64.RawURLEncoding.EncodeToString([]byte(n.handle))
+		return q.answerLocks(len(name), []byte(name))
 	case command == sys.CFSSharedWrites:
 		return q.sharedWrites(n)
 	case command == sys.CFSReserve:
@@ -93,4 +98,39 @@ func (q *request) sharedWrites(n *inode) unix.Errno {
 		q.Result(0, nil)
 	}
 	return e
+}
+
+// aliasPrefix precedes the handle in a result of sys.CFSGetAlias.
+const aliasPrefix = "\x01ssi-handle:"
+
+// aliasHandle returns the handle in the name of a Lookup, if root asks for the alias of a regular file.
+func (q *request) aliasHandle() (_ rpc.Handle, ok bool) {
+	text, ok := strings.CutPrefix(q.Name, aliasPrefix)
+	if !ok || q.UID != 0 {
+		return "", false
+	}
+	h, err := base64.RawURLEncoding.DecodeString(text)
+	return string(h), err == nil && len(h) > 0 && rpc.Type(string(h)) == unix.S_IFREG
+}
+
+// lookupAlias answers the Lookup of an alias. The server checks the signature of the handle.
+func (q *request) lookupAlias(h rpc.Handle) unix.Errno {
+	n := q.getInode(h)
+	if e := q.hold(n, token.Read); e != 0 {
+		return e
+	}
+	size, measured := uint64(0), n.sizeUnsettled()
+	if measured {
+		q.detach()
+		if size = q.kernelSize(n); q.stopped() {
+			return errStopped
+		}
+	}
+	e := q.entry(n)
+	if e.EntryTTL = 0; measured && n.lookups > 1 {
+		e.Attr.Size = size
+	}
+	q.allowAttrCaching(n, e)
+	q.Entry(e)
+	return 0
 }

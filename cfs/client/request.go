@@ -111,6 +111,9 @@ func (q *request) answer() unix.Errno {
 	n.instantiating = n.instantiating && q.ownThreads[q.PID]
 	switch q.Op {
 	case fuse.Lookup:
+		if h, ok := q.aliasHandle(); ok {
+			return q.lookupAlias(h)
+		}
 		return q.lookup(n)
 	case fuse.Readdir:
 		return q.readdir(n)

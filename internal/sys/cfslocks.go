@@ -23,6 +23,11 @@ const (
 	CFSLetGo = 'C'<<8 | 0xf4 // _IO
 	// CFSSharedWrites returns 1 if another node has the file open and any node has it open for writing, else 0.
 	CFSSharedWrites = 'C'<<8 | 0xfa // _IO
+	// CFSGetAlias returns a name under which root can open the file in the mount's root on any node, even if it is
+	// unlinked. In /dev/shm it fails with ENOLINK if this node has lost its locks on the file.
+	CFSGetAlias = CFSOwnLocks + 11
+	// CFSNoPID is the CFSReservation.For of a lock that no process may take: PID_MAX_LIMIT.
+	CFSNoPID = 1 << 22
 
 	cfsReservationSize = 26
 )
@@ -56,6 +61,12 @@ func CFSLocks(fd int, request uintptr) ([]CFSLock, error) { return cfsList[CFSLo
 
 // CFSHeldLocks makes the request CFSListHeld.
 func CFSHeldLocks(fd int) ([]CFSHeld, error) { return cfsList[CFSHeld](fd, CFSListHeld) }
+
+// CFSAlias makes the request CFSGetAlias.
+func CFSAlias(fd int) (string, error) {
+	name, err := cfsList[byte](fd, CFSGetAlias)
+	return string(name), err
+}
 
 func cfsList[T any](fd int, request uintptr) ([]T, error) {
 	arg := make([]byte, CFSLocksSize)

@@ -120,7 +120,7 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	switch node := r.GetNode(); op {
 	case opShare:
 		return fail(s.share(node))
-	case fuse.Getlk, fuse.Setlk, fuse.Setlkw, opListLocks, opInterrupt:
+	case fuse.Getlk, fuse.Setlk, fuse.Setlkw, opListLocks, opInterrupt, opReserve:
 		limited, cancel := context.WithTimeout(ctx, lockWaitTime)
 		defer cancel()
 		return s.serveLock(limited, ics.Caller(ctx).Node, r, func() {}), nil

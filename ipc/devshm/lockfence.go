@@ -111,6 +111,9 @@ func (s *Server) fenceHolders(ctx context.Context, epoch *wrapperspb.UInt64Value
 			return nil, errno.New(errno.Unavailable, "", s.host.Self, "fence the holders of lost locks: %w", err)
 		}
 	}
+	if s.hasLostReservation() {
+		return nil, errno.New(errno.Unavailable, "", s.host.Self, "a command that has lost a lock is still running")
+	}
 	return &emptypb.Empty{}, nil
 }
 

@@ -22,8 +22,9 @@ const (
 	// The names under which PID 1 keeps the journals of lockTable and lockOwners.
 	keptLocks, keptOwners = "locks of /dev/shm", "lock owners of /dev/shm"
 
-	opListLocks = opShare + 1 // returns the locks that the sender's node holds on a file
-	opInterrupt = opShare + 2 // ends the wait of the Setlkw with the same tag
+	opListLocks = opShare + 1  // returns the locks that the sender's node holds on a file
+	opInterrupt = opShare + 2  // ends the wait of the Setlkw with the same tag
+	opReserve   = opShare + 24 // duplicates a lock of the process Lock.Pid
 
 	// lockWaitTime is how long a Setlkw of another node waits before the sender has to repeat it. It is shorter than
 	// the deadline of a call.
@@ -83,6 +84,9 @@ func (s *Server) expireLocks(ctx context.Context) {
 func (s *Server) fileLocks(context.Context, struct{}) (all api.FileLocks, _ error) {
 	if s.locks != nil {
 		s.locks.each(func(node uint64, l lock.Lock, waiting bool) {
+			if l.PID == sys.CFSNoPID {
+				return
+			}
 			held := api.CFSLock{Start: l.Start, End: l.End, PID: l.PID, Write: l.Type == lock.Write, Flock: l.Flock}
 			all.Locks = append(all.Locks,
 				api.FileLock{CFSLock: held, Mount: Dir, Inode: s.inode(node), Waiting: waiting})
@@ -118,6 +122,9 @@ func (s *Server) serveLock(ctx context.Context, from id.Node, r *Request, blocki
 		}
 	default:
 		request := &lockRequest{Lock: l, tag: r.GetTag(), epoch: r.GetEpoch(), wait: op == fuse.Setlkw}
+		if op == opReserve {
+			request.PID, request.original = sys.CFSNoPID, l.PID
+		}
 		err = s.locks.set(ctx, node, request, blocking)
 	}
 	reply.Errno = uint32(sys.Errno(err))

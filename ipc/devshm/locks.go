@@ -79,7 +79,7 @@ func (q request) testLock(asked lock.Lock) error {
 func (q request) listLocks() error {
 	in := q.IoctlIn()
 	if in.Command != sys.CFSOwnLocks {
-		return unix.ENOTTY
+		return q.reservationIoctl()
 	}
 	own, err := q.s.heldLocks(q.ctx, q.Node, in.Handle)
 	if err != nil {

@@ -57,6 +57,7 @@ type lockRequest struct {
 	lock.Lock
 	tag, epoch uint64
 	wait       bool
+	original   uint32        // for a reservation, the PID in the lock that it duplicates
 	result     chan error    // receives exactly one value
 	poll       chan struct{} // receives when only a service blocks the request
 }
@@ -149,6 +150,10 @@ func (t *lockTable) submit(node uint64, r *lockRequest) {
 		return
 	}
 	if !t.update(node, func(fd int) {
+		if handled, err := t.duplicate(node, r); handled {
+			r.result <- err
+			return
+		}
 		switch err := t.apply(fd, node, r.Lock); {
 		case !r.wait || !errors.Is(err, unix.EAGAIN):
 			r.result <- err

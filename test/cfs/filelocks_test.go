@@ -13,6 +13,8 @@ func TestFileLocks(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.Subtest("inherited by onnode", inheritedLocks)
 	c.Subtest("onnode is killed", lockOutlivesCommand)
+	c.Subtest("a plain onnode is killed", lockOutlivesPlainCaller)
+	c.Subtest("mapped beside onnode", lockedMemoryIsMapped)
 	c.Subtest("directory on two nodes", directoryLockedTwice)
 	c.Subtest("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.Subtest("32-bit inode numbers in proc", smallProcInodes)
@@ -58,28 +60,71 @@ flock -w 1 $F ssi kill -0 --node 2 $P 2>/dev/null && echo still runs
 ssi kill -s CONT --node 2 $R; wait $P 2>/dev/null; echo $?
 hold yes; ask; kill -9 $P; flock $F true; wait $P 2>/dev/null; echo $?`, "^runs\n137\ny\n137\n$")
 	}
+	c.Expect(nil, harness.DialogPrelude+lockScripts+`R=$(onnode -n 2 localview pgrep -P 1 -xf 'ssi rexecd')
+run /usr/bin/python3 -Sc "$take" lockf 2 onnode 2 cat 2>record; ask runs; ssi kill -s STOP --node 2 $R; kill -9 $P
+timeout 1 /usr/bin/python3 -Sc "$take" lockf 9 ssi kill -0 --node 2 $P 9>record 2>/dev/null && echo still runs
+ssi kill -s CONT --node 2 $R; wait $P 2>/dev/null; echo $?`, "^runs\n137\n$")
 }
 
-// awaitReserved is a shell function that waits until rexecd of a node has opened a file to hold its lock.
-const awaitReserved = `reserved() { onnode -n $1 localview sh -c '
-until ls -l /proc/$(pgrep -P 1 -xf "ssi rexecd")/fd 2>&1 | grep -q $0; do sleep 0.02; done' $2 8>&-; }
+// lockScripts defines $take, which locks a descriptor and executes a command, $job, which stores its PID in a file,
+// and $ended, which fails if that process is running.
+const lockScripts = `py() { /usr/bin/python3 -Sc "$@"; }; take='import fcntl, os, sys
+getattr(fcntl, sys.argv[1])(int(sys.argv[2]), fcntl.LOCK_EX); os.execvp(sys.argv[3], sys.argv[3:])'
+job='trap "" HUP; echo $$ >$0; exec sleep 999'
+ended='! grep -s "^State:.[RS]" /proc/$(cat $0)/status || { echo $0; exit 1; }'
+started() { until [ -s $1 ]; do sleep 0.05; done; }
 `
+
+// lockOutlivesPlainCaller kills callers that are not surrogates. Their commands survive the hangup for 2 s.
+func lockOutlivesPlainCaller(c *harness.Cluster) {
+	c.Expect(nil, lockScripts+`try() { F=$1/plain-$2-$3; J=$(mktemp -p /srv)
+eval '/usr/bin/python3 -Sc "$take" $2 $3 onnode -l 2 sh -c "$job" $J' "$3<>$F &"; started $J; kill -9 $!
+py "$take" $2 9 onnode -l 2 sh -c "$ended" $J 9<>$F || echo "$@"; }
+try /srv flock 8 & try /srv lockf 2 & try /dev/shm flock 0 & try /dev/shm lockf 8 & try /tmp flock 8 & wait
+for d in /tmp /tmp /srv /srv /dev/shm /dev/shm; do flock -n $d/again onnode -l 2 true || echo $d; done`, "^$")
+}
 
 // lockReleasedBySharer checks that the command's node does not keep a lock that the caller's parent has released.
 func lockReleasedBySharer(c *harness.Cluster) {
-	c.Script(1, "install -m 666 /dev/null /srv/released")
-	c.Expect(nil, harness.DialogPrelude+awaitReserved+`F=/srv/released; exec 8>$F; flock 8
-run onnode 2 cat; reserved 2 $F; migrate 3 $P >/dev/null; ask moved; reserved 3 $F; end; flock -u 8; flock -n 8 && echo free
-run setpriv --reuid=65534 onnode 2 cat; reserved 2 $F; flock -u 8; flock $F echo free; end`, "^moved\nstatus 0\nfree\nfree\nstatus 0\n$")
+	for _, file := range []string{"/srv/released", "/dev/shm/released"} {
+		c.Expect(nil, harness.DialogPrelude+"F="+file+`; exec 8>$F; flock 8
+run onnode 2 cat; ask runs; migrate 3 $P >/dev/null; ask moved; end; flock -u 8; flock -n 8 && echo free
+run setpriv --reuid=65534 onnode -l 2 cat; ask runs; flock -n 8 && lslocks -nro INODE | grep -cx $(stat -c %i $F)
+flock -u 8; flock $F echo free; end`, "^runs\nmoved\nstatus 0\nfree\nruns\n1\nfree\nstatus 0\n$")
+	}
 }
 
-// lockOutlivesNode crashes the node of a caller whose command ignores SIGHUP.
+// lockedMemoryIsMapped checks that the daemons' descriptors of a locked file do not keep other nodes from mapping it.
+func lockedMemoryIsMapped(c *harness.Cluster) {
+	c.Expect(nil, `for home in 1 2; do F=/dev/shm/mapped$home; onnode $home sh -c "echo a >$F"
+flock $F onnode 2 onnode 3 /usr/bin/python3 -Sc 'import mmap, os, sys
+print(mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 1)[0])' $F; done`, "^97\n97\n$")
+}
+
+// lockOutlivesNode crashes the node of callers whose commands ignore SIGHUP.
 func lockOutlivesNode(c *harness.Cluster) {
-	c.StartJob(3, "caller", `flock /srv/crash onnode 2 sh -c 'trap "" HUP; echo $$ >/tmp/job; exec sleep 999'`)
-	c.Script(2, awaitReserved+"until [ -s /tmp/job ]; do sleep 0.02; done; reserved 2 /srv/crash")
-	c.StartJob(2, "next", `flock /srv/crash localview sh -c '! grep -s "^State:.[RS]" /proc/$(cat /tmp/job)/status'`)
+	c.Script(1, "mkdir -m 777 /srv/jobs; umask 77; touch /srv/unreadable /srv/unlinked /dev/shm/remote")
+	cases := []struct{ name, dir, caller, next string }{
+		{"plain", "/srv", "onnode -l 2", ""},
+		{"stream", "/srv", "<&8 8<&- onnode 2", ""},
+		{"unreadable", "/srv", "setpriv --reuid=65534 onnode 2", ""},
+		{"unlinked", "/srv", "started $J.open; rm $F; onnode 2", ""},
+		{"migrated", "/srv", `onnode 1 sh -c 'migrate 2 $$ && exec "$@"' -`, // it survives its home
+			"flock /srv/plain true; flock -n 8 || kill -9 $(cat $J);"},
+		{"remote", "/dev/shm", "onnode 2", ""},
+		{"home", "/dev/shm", "onnode 2", "exec 8>&-; while [ -e $F ]; do sleep 0.05; done; exec 8<>$F;"},
+	}
+	for _, k := range cases {
+		setup := lockScripts + "F=" + k.dir + "/" + k.name + " J=/srv/jobs/" + k.name + "; cd /; "
+		c.StartJob(3, k.name, setup+"exec 8<>$F; flock 8; echo >$J.held; "+k.caller+` sh -c "$job" $J`)
+		c.StartJob(2, k.name, setup+"started $J.held; exec 8<>$F; echo >$J.open; "+k.next+
+			` flock 8 && localview sh -c "$ended" $J`)
+		c.Script(2, setup+"started $J; started $J.open")
+	}
 	testkit.Must(c.T, c.Crash(c.Context(), 3))
-	c.WaitJob(2, "next")
+	for _, k := range cases {
+		c.Subtest(k.name, func(c *harness.Cluster) { c.WaitJob(2, k.name) })
+	}
 }
 
 func directoryLockedTwice(c *harness.Cluster) {

@@ -105,6 +105,7 @@ func (c *command) start(ctx context.Context) *Failure {
 
 // serve copies data until the command has exited and its outputs are closed, or the caller is gone.
 func (c *command) serve() {
+	c.keepLocks()
 	c.io.Start(&c.others, c.p.pid)
 	if c.io.Pipes[0] != 0 && len(c.family.Children) > 0 {
 		c.others.Go(func() { c.io.AwaitDemand(c.linked, c.p.pid) })
@@ -148,7 +149,7 @@ func (c *command) read() {
 		case k == protocol.KindTTYKeys && len(data) == 1 && c.io.TTY != nil:
 			c.io.TTY.SetPending(data[0] != 0)
 		case k == protocol.KindLocks && len(data) > 1:
-			c.reserveLocks(data)
+			c.locks.update(data)
 		case k == protocol.KindTTYInput && c.io.TTY != nil:
 			_, _ = c.io.TTY.Master.Write(data)
 		case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:

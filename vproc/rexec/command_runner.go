@@ -29,6 +29,8 @@ type commandRunner struct {
 
 	terminals *stdio.TerminalTable
 	commands  int // number of running commands
+
+	lockHolders map[[protocol.TokenSize]byte]chan struct{} // reservations.ended by endToken
 }
 
 // open starts or resumes a command, as the caller requests. It returns when conn is closed or handed over.
@@ -42,6 +44,7 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
 		f = protocol.Failf(errno.Invalid, r.c.Node, "%w", err)
 	case again != nil:
+		r.awaitLockHolder(again.Session.Token)
 		f = r.sessions.resume(from, *again, conn)
 	default:
 		r.run(from, req, conn)
@@ -66,9 +69,12 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 	f := r.enter(r.ctx, c, from, &r.commands)
 	if f == nil {
 		defer r.leave(c, &r.commands)
-		f = c.start(r.ctx)
+		if f = c.reserveInherited(); f == nil {
+			f = c.start(r.ctx)
+		}
 	}
 	if f != nil {
+		c.locks.abandon()
 		c.write(f.Frame())
 		c.awaitClose()
 		return

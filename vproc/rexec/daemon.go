@@ -45,6 +45,8 @@ type DaemonConfig struct {
 	Retired <-chan os.Signal // makes Serve return once the daemon is unused; see keeper.Retired
 	// Context is ctxnode.Spaces.Open. If this node has no access to remote devices, it returns -1 or is nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
+	// InView calls f in the mount namespace of the process space. If it is nil, no locks are reserved.
+	InView func(f func() error) error
 }
 
 // Daemon is the rexecd daemon. It accepts connections from the node daemon and dispatches them to its components.
@@ -99,7 +101,7 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
-		terminals: stdio.NewTerminalTable(&env.mu)}
+		terminals: stdio.NewTerminalTable(&env.mu), lockHolders: map[[protocol.TokenSize]byte]chan struct{}{}}
 	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
 		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send,
@@ -195,6 +197,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.serveControl(node, conn)
 	case protocol.ConnShrink:
 		d.callers.shrink(conn)
+	case protocol.ConnLocks:
+		d.callers.watchLocks(conn)
 	case protocol.ConnSocketCall:
 		d.surrogates.serveSocketCall(conn)
 	default:

@@ -104,7 +104,7 @@
 //	hostedCaller          those of a caller, plus one that watches the surrogate
 //	outputForwarder       three
 //	intermediate          one
-//	inherited CFS locks   one alongside the caller, and two until the command exits
+//	inherited locks       one in the relay, one in the caller's rexecd, and two until the command exits
 //	control, nodeLink     one each, for requests and events between the two daemons; two per tunnel
 //	watchSurrogate        one per surrogate without a relay, until the surrogate exits
 //

@@ -218,9 +218,6 @@ func (h *hostedCaller) runCaller() (ExitStatus, error) {
 			return
 		}
 	})
-	if len(h.kept) > 0 {
-		g.Go(func() { h.shareLocks(ctx) })
-	}
 	return h.run(ctx)
 }
 

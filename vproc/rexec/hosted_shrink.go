@@ -20,6 +20,7 @@ import (
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/surrogate"
 )
 
 // A process that only represents a command becomes a minimal surrogate (package surrogate) while it waits for the
@@ -28,21 +29,22 @@ import (
 
 // shrinkRequest asks rexecd to turn a caller into a surrogate.
 type shrinkRequest struct {
-	Caller  protocol.CallerInfo `json:"Charge"`
-	Inode   uint64              // inode of the process's pidfd
-	UserNS  uint64              // the process's user namespace at the time of its request
-	Request *api.ExecRequest
+	Caller   protocol.CallerInfo `json:"Charge"`
+	Inode    uint64              // inode of the process's pidfd
+	UserNS   uint64              // the process's user namespace at the time of its request
+	Request  *api.ExecRequest
+	Unlocked bool `json:",omitempty"` // the caller is known to have no locks
 }
 
 // maxCmdline is how many bytes of its command line a surrogate keeps. They must fit in a page with other data.
 const maxCmdline = 1024
 
 // shrink asks rexecd to host a caller. It returns the connection to the hosted caller, or nil.
-func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request) net.Conn {
+func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request, unlocked bool) net.Conn {
 	if in.Small == nil || req.Spec.Place.PID == 0 || !s.daemon.connected() {
 		return nil
 	}
-	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in,
+	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in, Unlocked: unlocked,
 		Caller: protocol.CallerInfo{
 			PID: peer.PID, Name: req.Name(), Complaint: *in.Small, Term: in.Term, TTY: req.TTY,
 			Ignored: req.Spec.Ignored,
@@ -108,7 +110,9 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 		if err := image.LeaveUndo(p); err != nil {
 			ch.log.Warn("a command does not inherit SEM_UNDO adjustments", "op", "rexec", "pid", pid, "err", err)
 		}
-		err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
+		if !o.Unlocked && !surrogate.KeepsStreams(pid) {
+			err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
+		}
 	}
 	if err == nil {
 		program, err = ch.programs.installSurrogate(pid)

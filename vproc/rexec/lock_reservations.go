@@ -1,212 +1,237 @@
 package rexec
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
-	"ssi/internal/retry"
 	"ssi/internal/sys"
-	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
 
-// The CFS locks of a caller end when its node is declared dead, which is before its command has ended. So the
-// command's node holds each of them a second time (sys.CFSReserve) for as long as the command runs.
+// A caller's locks on CFS and in /dev/shm end with it or its node, which is before its command has ended. So the
+// command's node holds each of them a second time (sys.CFSReserve), from before the command starts until it has ended.
 
 const (
-	// lockPoll is how often a caller checks its locks: a process that shares the open file may release them.
+	// lockPoll is how often locks are checked: a process that shares the open file may release them.
 	lockPoll = 50 * time.Millisecond
 	// maxCallerLocks is how many locks are reserved for a command.
 	maxCallerLocks = 64
-	// noPID is PID_MAX_LIMIT, which no process has.
-	noPID = 1 << 22
 )
 
-// callerLock is a CFS lock that a caller has inherited.
+// sharedFile names a file on all nodes.
+type sharedFile struct {
+	Kind, Source string // of its mount
+	Alias        string // see sys.CFSGetAlias
+}
+
+// callerLock is a lock that a caller has inherited.
 type callerLock struct {
 	sys.CFSLock
-	Path  []byte
-	Inode uint64
-	PID   uint32 // the process that took the lock
+	File sharedFile
+	PID  uint32 // the process that took the lock
 }
 
-func (l callerLock) equal(o callerLock) bool {
-	return l.CFSLock == o.CFSLock && l.Inode == o.Inode && l.PID == o.PID && bytes.Equal(l.Path, o.Path)
-}
-
-// cfsInode returns the inode number of a regular file, if that is on a CFS mount of a process.
-func cfsInode(pid int32, path string) (inode uint64, ok bool) {
-	var x unix.Statx_t
-	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_INO, &x)
-	mounts, _ := proc.File(int(pid), "mountinfo") // empty if the process has exited
-	return x.Ino, err == nil && x.Mode&unix.S_IFMT == unix.S_IFREG &&
-		image.CFSDevices(string(mounts))[unix.Mkdev(x.Dev_major, x.Dev_minor)]
-}
-
-// shareLocks tells the command's node of the surrogate's CFS locks, until ctx ends or there are none.
-func (h *hostedCaller) shareLocks(ctx context.Context) {
-	var fds []int
-	var files []callerLock
-	for _, fd := range h.kept {
-		link := fmt.Sprintf("/proc/%d/fd/%d", h.PID, fd)
-		if inode, ok := cfsInode(h.PID, link); ok && sys.Control(h.pidfd, func(pidfd int) (err error) {
-			fd, err = unix.PidfdGetfd(pidfd, fd, 0)
-			return err
-		}) == nil {
-			defer func() { _ = unix.Close(fd) }()
-			path, _ := os.Readlink(link) // empty if the process has exited
-			fds, files = append(fds, fd), append(files, callerLock{Path: []byte(path), Inode: inode})
-		}
-	}
-	var told []callerLock
-	var toldNode id.Node
-	for range retry.Until(ctx, lockPoll, lockPoll) {
-		locks := locksOf(fds, files)
-		node, _ := h.location()
-		if !slices.EqualFunc(locks, told, callerLock.equal) || node != toldNode && len(locks) > 0 {
-			h.send(locksFrame(locks))
-		}
-		if told, toldNode = locks, node; len(locks) == 0 {
-			return
-		}
-	}
-}
-
-// locksOf returns the locks that were taken through open files.
-func locksOf(fds []int, files []callerLock) (locks []callerLock) {
-	for i, l := range files {
-		all, _ := sys.CFSHeldLocks(fds[i]) // the file has lost its locks, or was opened with O_PATH
-		for _, held := range all {
-			if l.CFSLock, l.PID = held.CFSLock, held.PID; held.Own && len(locks) < maxCallerLocks {
-				locks = append(locks, l)
-			}
-		}
-	}
-	return locks
-}
-
-// locksFrame encodes as many locks as fit into a frame.
-func locksFrame(locks []callerLock) []byte {
-	text, _ := json.Marshal(locks) // it has only numbers and bytes
-	if len(text) > protocol.MaxData {
-		return locksFrame(locks[:len(locks)-1])
-	}
-	return protocol.Frame(protocol.KindLocks, text...)
-}
-
-// reservations connects a command with the goroutine that holds its locks, which starts with the first KindLocks.
+// reservations are the locks that a node holds for a command. The zero value holds none.
 type reservations struct {
-	start  sync.Once
-	wanted chan []callerLock // capacity 1
-	stop   context.CancelFunc
-	holder sync.WaitGroup
+	initial []callerLock
+	held    map[callerLock]int // descriptors; owned by the goroutine of keepLocks once that runs
+	wanted  chan []callerLock  // capacity 1
+	stop    context.CancelFunc // nil before keepLocks
+	ended   chan struct{}      // closed when the locks are released
+	finish  func()             // releases them
+}
+
+// endToken returns the token with which a relay waits for the end of a command. No session has it.
+func endToken(token [protocol.TokenSize]byte) [protocol.TokenSize]byte {
+	token[0] = ^token[0]
+	return token
+}
+
+// awaitLockHolder waits until the command with this endToken, if any, has ended.
+func (r *commandRunner) awaitLockHolder(token [protocol.TokenSize]byte) {
+	r.mu.Lock()
+	ended := r.lockHolders[token]
+	r.mu.Unlock()
+	if ended != nil {
+		<-ended
+	}
+}
+
+// reserveInherited reserves the locks in the request. keepLocks or abandon must follow.
+func (c *command) reserveInherited() *Failure {
+	r, runner := &c.locks, c.runner
+	if c.req.Locks == "" || r.ended != nil || json.Unmarshal([]byte(c.req.Locks), &r.initial) != nil {
+		return nil
+	}
+	r.held, r.wanted, r.ended = map[callerLock]int{}, make(chan []callerLock, 1), make(chan struct{})
+	runner.mu.Lock()
+	session := c.req.Session
+	runner.lockHolders[endToken(session.Token)] = r.ended
+	runner.mu.Unlock()
+	r.finish = func() {
+		c.setLocks(nil)
+		runner.mu.Lock()
+		defer runner.mu.Unlock()
+		delete(runner.lockHolders, endToken(session.Token))
+		close(r.ended)
+	}
+	// A lock that is missing while the caller lives was released on purpose, or cannot be reached from this node.
+	if !c.setLocks(r.initial) && c.from != 0 && c.committed == nil && !runner.existsOn(c.from, session.Caller) {
+		return protocol.Failf(errno.Unavailable, runner.c.Node, "%s: an inherited lock was lost", c.req.Name())
+	}
+	return nil
+}
+
+// existsOn reports whether another node confirms that it has a process.
+func (env *daemonEnv) existsOn(node id.Node, pid int32) bool {
+	probe := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: id.PID(pid)}}}
+	var reply api.ProcessResults
+	return callSocket(env.ctx, api.Socket, api.ProcessSignal, probe, &reply) == nil && len(reply.Results) == 1 &&
+		reply.Results[0].Error == "" && reply.Results[0].Errno != unix.ESRCH
+}
+
+// abandon releases the locks of a command that has not started.
+func (r *reservations) abandon() {
+	if r.ended != nil && r.stop == nil && !poll.Closed(r.ended) {
+		r.finish()
+	}
 }
 
 // release releases the locks of a command that has exited or migrated, and waits until that is done.
 func (r *reservations) release() {
-	r.start.Do(func() { r.stop = func() {} })
-	r.stop()
-	r.holder.Wait()
+	if r.stop != nil {
+		r.stop()
+		<-r.ended
+	}
 }
 
-// reserveLocks handles KindLocks without blocking.
-func (c *command) reserveLocks(data []byte) {
+// update handles KindLocks without blocking. A user can send that frame too, so it cannot add files.
+func (r *reservations) update(data []byte) {
 	var locks []callerLock
-	if json.Unmarshal(data, &locks) != nil || len(locks) > maxCallerLocks {
+	if r.wanted == nil || json.Unmarshal(data, &locks) != nil || len(locks) > maxCallerLocks {
 		return
 	}
-	r := &c.locks
-	r.start.Do(func() {
-		ctx, stop := context.WithCancel(c.runner.ctx)
-		r.wanted, r.stop = make(chan []callerLock, 1), stop
-		r.holder.Add(1)
-		c.runner.tasks.Go(func() {
-			defer r.holder.Done()
-			defer stop()
-			c.holdLocks(ctx)
-		})
-	})
 	select {
 	case <-r.wanted:
 	default:
 	}
-	if r.wanted != nil {
-		r.wanted <- locks
-	}
+	r.wanted <- slices.DeleteFunc(locks, func(l callerLock) bool {
+		return !slices.ContainsFunc(r.initial, func(known callerLock) bool { return known.File == l.File })
+	})
 }
 
-// holdLocks holds the wanted locks until the process has ended, which may be after the loss of its caller.
-func (c *command) holdLocks(ctx context.Context) {
-	ended := make(chan struct{})
-	c.runner.tasks.Go(func() { defer close(ended); poll.WaitExit(c.p.pid, ctx.Done()) })
-	var fds []int
-	for {
-		select {
-		case <-ended:
-			releaseLocks(fds)
-			return
-		case locks := <-c.locks.wanted:
-			before := fds
-			fds = nil
-			for _, l := range locks {
-				if fd, err := c.reserve(l); err == nil {
-					fds = append(fds, fd)
-				} else if c.p.alive() {
-					c.runner.log.Warn("cannot reserve an inherited lock; it will be lost if the caller's node fails",
-						"op", "rexec", "pid", c.p.pid, "path", string(l.Path), "err", err)
+// keepLocks holds the wanted locks until the process has ended, which may be after the loss of its caller.
+func (c *command) keepLocks() {
+	r := &c.locks
+	if r.ended == nil {
+		return
+	}
+	ctx, stop := context.WithCancel(c.runner.ctx)
+	r.stop = stop
+	c.runner.tasks.Go(func() { defer stop(); poll.WaitExit(c.p.pid, ctx.Done()) })
+	c.runner.tasks.Go(func() {
+		defer r.finish()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case locks := <-r.wanted:
+				c.setLocks(locks)
+				c.runner.mu.Lock()
+				c.req.Locks = string(encodeLocks(locks)) // for the next migration
+				c.runner.mu.Unlock()
+			case <-time.After(lockPoll):
+				if r.lost() && ctx.Err() == nil {
+					c.runner.log.Warn("killing a command whose lock in /dev/shm is lost",
+						"op", "rexec", "pid", c.p.pid)
+					c.p.kill()
+					_ = unix.Kill(int(c.p.pid), unix.SIGKILL) // the pidfd of an orphan is closed
+					<-ctx.Done()
 				}
 			}
-			releaseLocks(before)
+		}
+	})
+}
+
+// lost reports whether a locked file in /dev/shm has ended with its home. No node grants a lock there until the
+// reservation is released.
+func (r *reservations) lost() bool {
+	for l, fd := range r.held {
+		if l.File.Kind == api.KindCFS {
+			continue
+		}
+		if _, err := sys.CFSAlias(fd); errors.Is(err, unix.ENOLINK) {
+			return true
 		}
 	}
+	return false
 }
 
-func releaseLocks(fds []int) {
-	for _, fd := range fds {
-		_, _ = unix.IoctlRetInt(fd, sys.CFSLetGo) // close(2) also releases it, but later
-		_ = unix.Close(fd)
+// setLocks reserves locks and then releases all others. It reports whether it got them all.
+func (c *command) setLocks(locks []callerLock) (complete bool) {
+	held, complete := c.locks.held, true
+	for _, l := range locks {
+		if _, ok := held[l]; ok {
+			continue
+		}
+		fd, err := c.runner.openShared(l.File)
+		if err == nil { // not for the command, which could then take the lock a second time
+			err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.CFSLock, From: l.PID, For: sys.CFSNoPID})
+		}
+		if err == nil {
+			held[l] = fd
+			continue
+		}
+		_, complete = unix.Close(fd), false
+		c.runner.log.Warn("cannot reserve an inherited lock; it will be lost if the caller's node fails",
+			"op", "rexec", "command", c.req.Name(), "source", l.File.Source, "err", err)
 	}
+	for l, fd := range held {
+		if !slices.Contains(locks, l) {
+			_, _ = unix.IoctlRetInt(fd, sys.CFSLetGo) // close(2) also releases it, but later
+			_ = unix.Close(fd)
+			delete(held, l)
+		}
+	}
+	return complete
 }
 
-// reserve opens the file of a lock as the command's user, who may have sent any path, and reserves the lock.
-func (c *command) reserve(l callerLock) (fd int, err error) {
-	root, err := unix.Open(fmt.Sprintf("/proc/%d/root", c.p.pid), unix.O_PATH|unix.O_CLOEXEC, 0)
+// openShared opens a file through any mount of its file system. It returns -1 with an error.
+func (env *daemonEnv) openShared(f sharedFile) (fd int, err error) {
+	if env.c.InView == nil || filepath.Base(f.Alias) != f.Alias {
+		return -1, unix.EINVAL
+	}
+	native, err := os.OpenRoot("/proc")
 	if err != nil {
 		return -1, err
 	}
-	defer func() { _ = unix.Close(root) }()
-	fd, spec := -1, &c.req.Spec
-	err = sys.As(sys.Credentials{UID: spec.UID, GID: spec.GID, Groups: spec.Groups}, func() error {
-		file, err := unix.Openat2(root, string(l.Path), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
-			Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS})
+	defer func() { _ = native.Close() }()
+	fd = -1
+	err = env.c.InView(func() error {
+		mounts, err := native.ReadFile("thread-self/mountinfo")
 		if err != nil {
 			return err
 		}
-		defer func() { _ = unix.Close(file) }()
-		link := fmt.Sprint("/proc/self/fd/", file)
-		if inode, ok := cfsInode(c.p.pid, link); !ok || inode != l.Inode {
-			return errors.New("the path refers to a different file on this node")
+		err = errors.New("the file system is not mounted")
+		for _, m := range proc.Mounts(string(mounts)) {
+			if err != nil && m.Kind == f.Kind && m.Source == f.Source {
+				fd, err = unix.Open(filepath.Join(m.Dir, f.Alias),
+					unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+			}
 		}
-		fd, err = unix.Open(link, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		return err
 	})
-	if err == nil { // not for the command, which could then take the lock a second time
-		err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.CFSLock, From: l.PID, For: noPID})
-	}
-	if err != nil {
-		_ = unix.Close(fd)
-	}
 	return fd, err
 }

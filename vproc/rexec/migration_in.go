@@ -42,6 +42,9 @@ func (in *incoming) CallerConnected() bool { return in.resumed.Load() }
 func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
 	runner, pid := in.runner, in.identity.PID
 	in.family = familyOf(dump)
+	if f := in.reserveInherited(); f != nil {
+		return f
+	}
 	if err := in.io.Open(); err != nil {
 		return err
 	}
@@ -215,6 +218,7 @@ func (in *incoming) Serve(awaitSignals func()) {
 }
 
 func (in *incoming) Close() {
+	in.locks.abandon()
 	_ = in.conn.Close()
 	in.runner.sessions.unbind(in.command)
 	in.runner.leave(in.command, &in.runner.commands)

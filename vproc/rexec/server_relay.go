@@ -34,6 +34,8 @@ type relay struct {
 	resumable bool       // the command outlives this relay, and the caller can reconnect
 	retried   bool       // the command may have started already
 
+	locks *lockWatch // nil if the caller has no locks
+
 	forwarder bool        // the caller is an output forwarder
 	answer    *time.Timer // closes a pooled stream that does not reply; nil for a new stream
 
@@ -56,6 +58,10 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	defer s.leave(r, &s.relays)
 	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
+	defer r.releaseLocks()
+	if err := r.addLocks(req); err != nil {
+		return errno.New(errno.Unavailable, "", s.c.Node, "list the inherited locks: %w", err)
+	}
 	if err := r.open(ctx, req); err != nil {
 		if s.hasLeft(node) { // the caller need not try again
 			return errno.New(errno.NotFound, "", node,
@@ -65,7 +71,7 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	}
 	return r.serve(call, func() (net.Conn, error) {
 		if r.resumable {
-			if conn := s.shrink(&call.Peer, in, req); conn != nil {
+			if conn := s.shrink(&call.Peer, in, req, r.locks == nil || r.locks.ended); conn != nil {
 				return conn, nil
 			}
 		}
@@ -113,6 +119,10 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if err != nil {
 		return errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 	}
+	if !in.Heir {
+		r.locks = s.watchLocks(b)
+		defer r.releaseLocks()
+	}
 	again := protocol.ResumeRequest{Session: b, UID: call.Peer.UID, Received: in.Received}
 	if err := r.reopen(ctx, again.Frame()); err != nil {
 		return err
@@ -130,6 +140,11 @@ func (r *relay) open(ctx context.Context, req *protocol.Request) error {
 		r.resumable, req.Session, req.TTY = false, protocol.Session{}, nil
 	}
 	b, err := req.Append(nil)
+	if err != nil && req.Locks != "" {
+		r.s.log.Warn("the arguments leave no room to reserve inherited locks", "op", "rexec", "command", r.name)
+		req.Locks = ""
+		b, err = req.Append(nil)
+	}
 	if err != nil {
 		return errno.New(errno.Full, "", r.node, "%s: %w", r.name, err)
 	}
@@ -237,6 +252,7 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 		_ = r.remote.Close()
 		return err
 	}
+	r.forwardLocks()
 	r.run(local)
 	if r.reusable && r.callerClosed.Load() {
 		r.s.pool.put(r.node, r.remote)
@@ -360,6 +376,9 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 		}
 		if !listening {
 			continue
+		}
+		if k == protocol.KindExit || k == protocol.KindError {
+			r.locks.end() // the caller's parent may want the lock at once
 		}
 		r.waker.beforeSend(k)
 		if _, err := local.Write(in.Whole()); err != nil {

@@ -75,7 +75,7 @@ const (
 	KindMigration  = KindCredit  // to the caller: a migration event
 	KindBrokenPipe = KindSignal  // to the command: the Kind of an output that has no reader (1 byte), then 0
 	KindUsage      = KindCredit  // to the caller, before KindExit: a usage.Usage
-	KindLocks      = KindTTYKeys // to the command: the caller's CFS locks, as a JSON array
+	KindLocks      = KindTTYKeys // to the command: the caller's shared locks, as a JSON array
 	// to the command: the attempt number and the state of the input (1 byte each). A caller that can keep the old link
 	// open first sends this frame with a 1-byte payload.
 	KindMigrationAck = KindWindow

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -35,7 +36,16 @@ type Request struct {
 	// Exact forbids reading ahead in a stdin pipe, so that a migrated process can return home without losing input. It
 	// is sent in the header of the migration stream.
 	Exact bool
+	// Locks is the payload of KindLocks at the start, or empty if the caller has no lock of any kind.
+	Locks string
 }
+
+// Request.Locks is encoded as a last environment entry, which older nodes replace. The mark, the bit of SIGKILL in
+// Spec.Ignored, shows that the entry comes from a daemon and not from the user.
+const (
+	locksEntry = "SSI_NODE="
+	locksMark  = 1 << (unix.SIGKILL - 1)
+)
 
 const (
 	requestVersion = 1
@@ -71,7 +81,11 @@ func (r *Request) Append(b []byte) ([]byte, error) {
 			b = AppendTerm(b, &t.Term)
 		}
 	}
-	b, err := r.Spec.Append(b)
+	spec := r.Spec
+	if r.Locks != "" {
+		spec.Env, spec.Ignored = append(slices.Clip(spec.Env), locksEntry+r.Locks), spec.Ignored|locksMark
+	}
+	b, err := spec.Append(b)
 	if err != nil {
 		return nil, err
 	}
@@ -139,6 +153,11 @@ func decodeRequest(b []byte) (*Request, error) {
 	if spec.Session != (req.Term != nil) || spec.Background != inBackground ||
 		req.Files&^(NoStdin|SplitStderr|Background) != 0 {
 		return nil, resume.ErrFrame
+	}
+	if last := len(spec.Env) - 1; last >= 0 && spec.Ignored&locksMark != 0 {
+		if locks, ok := strings.CutPrefix(spec.Env[last], locksEntry); ok && locks != "" {
+			req.Locks, spec.Env, spec.Ignored = locks, spec.Env[:last], spec.Ignored&^locksMark
+		}
 	}
 	req.Spec = *spec
 	return req, nil
