@@ -37,6 +37,7 @@ func (r *Root) Watch(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { r.storage.RunMoves(ctx) })
+	wg.Go(func() { r.mounter.Guards.Run(ctx) })
 	r.supervisor.Run(ctx)
 	return nil
 }

@@ -54,6 +54,7 @@ func (ex *cfsExporter) run(ctx context.Context) error {
 	if err := ex.enter(ctx); err != nil {
 		return fmt.Errorf("cannot export this node's root by CFS: %w", err)
 	}
+	ex.mounter.Guards.Update(ctx)
 	ex.settle()
 	tick := time.NewTicker(exportInterval)
 	defer tick.Stop()

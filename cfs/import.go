@@ -118,6 +118,7 @@ func (im *importer) run(ctx context.Context) error {
 		return importError(root, err)
 	}
 	im.status.set("has its root from "+root.Source(), nil, "")
+	im.mounter.Guards.Update(ctx)
 	im.entered()
 	return nil
 }

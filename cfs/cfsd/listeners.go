@@ -28,6 +28,8 @@ const (
 	syncListener = ".sync"
 	// offerSuffix ends the name under which PID 1 holds a guard on its way from the node daemon to the cfs daemon.
 	offerSuffix = ".guard"
+	// holdSuffix ends the name under which PID 1 keeps the users' mount of a file system open.
+	holdSuffix = ".hold"
 )
 
 // listeners holds the connections of the node's synchook.Listeners, by name.
@@ -198,6 +200,33 @@ func (d *daemon) flushCluster(ctx context.Context, name string) {
 	}
 }
 
+// flushForGuard answers the guard of a file system. Only an unmount on the disk's server waits.
+func (d *daemon) flushForGuard(ctx context.Context, name string) {
+	plan := d.current()
+	if m, planned := plan.Mount(name); planned && (m.Node == plan.Self || m.Disk != "") {
+		d.flushCluster(ctx, name)
+	}
+	// While the disk is being shared, programs write to its direct mount.
+	if disk, err := unix.Open(Mount{Source: name}.DiskPath(), unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err == nil {
+		if err := errors.Join(unix.Syncfs(disk), unix.Close(disk)); err != nil {
+			d.log.Error("cannot flush data to a disk", "op", "umount", "mount", name, "err", err)
+		}
+	}
+}
+
+// Hold has PID 1 keep the mount that is open as fd busy, until DropHold or until the file system's client ends.
+func (c *Control) Hold(name string, fd int) error {
+	dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("fcntl", err)
+	}
+	f := os.NewFile(uintptr(dup), name)
+	return errors.Join(c.keep.Put(name+holdSuffix, f), f.Close())
+}
+
+// DropHold undoes Hold, if it was called.
+func (c *Control) DropHold(name string) error { return c.keep.Drop(name + holdSuffix) }
+
 type guardParams struct {
 	Name   string `json:"name"`
 	Remove bool   `json:"remove,omitempty"`
@@ -263,7 +292,7 @@ func (d *daemon) startGuard(ctx context.Context, name string) {
 		defer cancel()
 		l, err := stored.adopt(synchook.AdoptUnmountListener)
 		if err == nil {
-			err = errors.Join(l.Serve(ctx, func(ctx context.Context) { d.flushCluster(ctx, name) }), l.Close())
+			err = errors.Join(l.Serve(ctx, func(ctx context.Context) { d.flushForGuard(ctx, name) }), l.Close())
 		}
 		if close(closed); ctx.Err() == nil {
 			d.log.Debug("unmount guard ended", "op", "umount", "mount", name, "err", err)

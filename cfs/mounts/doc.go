@@ -10,9 +10,9 @@
 //
 // # Goroutines and locks
 //
-// Enforcer.Run starts one goroutine per pending mount or unmount, and one per guard. Nothing waits for them, because
-// the kernel may block them on an absent server. Guards.mu and Guards.mounting are never held together. Enforcer.mu
-// guards the status and is a leaf lock. Guards.arming is taken before Guards.mu.
+// Enforcer.Run starts one goroutine per pending mount or unmount, and Guards.Update at most one per disk. Nothing
+// waits for them, because the kernel may block them on an absent server. Guards has one semaphore per disk, and no
+// goroutine holds two of them. Guards.mu and Enforcer.mu are leaf locks.
 //
 // # Limits
 //

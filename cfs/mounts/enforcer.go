@@ -160,12 +160,7 @@ func (e *Enforcer) reconcile(ctx context.Context) error {
 		served, disks.err = e.NFS.serve(ctx, mounted, root, e.lines)
 	} else if !leaving {
 		disks.reconcileLocal(ctx)
-		disks.err = errors.Join(disks.err, e.Guards.update(ctx, e.table))
 		disks.reconcileRemote(ctx)
-	} else {
-		for _, m := range planned { // the cfs daemon flushes at a shutdown, and then ends
-			e.Guards.stop(m.Name())
-		}
 	}
 	here := append(candidates(mounted, root, e.Cluster.Self(), disks.local), served...)
 	for _, m := range all {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -34,6 +36,11 @@ func (l *diskPass) change(dir string, f func() error) {
 	l.try(api.MountInfo{Dir: dir, Source: "its server"}, false, f)
 }
 
+// attempting reports whether an attempt is in progress at or above dir. It may yet restore a direct mount.
+func (l *diskPass) attempting(dir string) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(l.attempts)), AtOrAbove(dir))
+}
+
 // reconcileLocal serves this node's disks, and stops serving those that were unmounted here.
 func (l *diskPass) reconcileLocal(ctx context.Context) {
 	self := l.Cluster.Self()
@@ -44,7 +51,8 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			l.err = errors.Join(l.err, fmt.Errorf("%s: cannot share this disk, "+
 				"because node %d already shares a mount at that directory", disk.Dir,
 				l.all[i].Node))
-		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) { // parents first
+		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) &&
+			!l.attempting(filepath.Dir(disk.Dir)) { // parents first
 			l.change(disk.Dir, func() error { return l.Mounter.ReplaceDisk(ctx, disk) })
 		}
 	}
@@ -59,7 +67,8 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
 			}
-			if !catalog.HasDir(l.all, m.Dir) && Top(l.mounted, m.Dir).Dev != m.Dev { // not under the direct mount
+			covered := Top(l.mounted, m.Dir).Dev == m.Dev // by the direct mount
+			if !catalog.HasDir(l.all, m.Dir) && !covered && !l.attempting(m.Dir) {
 				l.share = append(l.share, catalog.FromPlan(m))
 			}
 		case !expected(m.Dir) && !catalog.HasDir(l.all, m.Dir) && !mountedAnywhere(l.mounted, m):
@@ -128,7 +137,9 @@ func (l *diskPass) reconcileRemote(ctx context.Context) {
 		case m.Node == self || m.Dir == "/" || slices.ContainsFunc(l.all, catalog.SameDisk(m)):
 		case Top(l.mounted, m.Dir).Source == m.Name():
 			l.change(m.Dir, func() error {
-				return l.Users.Do(ctx, func() error { return unix.Unmount(m.Dir, unix.UMOUNT_NOFOLLOW) })
+				return l.Guards.withoutHold(ctx, m, func() error {
+					return l.Users.Do(ctx, func() error { return unix.Unmount(m.Dir, unix.UMOUNT_NOFOLLOW) })
+				})
 			})
 		case !trying && !mountedAnywhere(l.mounted, m):
 			l.err = errors.Join(l.err, l.removeUnless(ctx, m, func(is api.CFSMount) bool {

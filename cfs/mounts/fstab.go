@@ -26,7 +26,7 @@ import (
 
 const (
 	// FstabRole is the subprocess that mounts one fstab line with the programs of the shared root. If the node daemon
-	// started them directly, an absent server would block all its threads.
+	// started them directly, an absent server would block all its threads. It also executes guarded unmounts.
 	FstabRole = "fstab"
 	// fstabMark exists once this machine has mounted its lines, so that a restarted daemon does not undo later
 	// unmounts.
@@ -111,15 +111,19 @@ func (ft *Fstab) mount(ctx context.Context, m fstab.Mount) error {
 	return fmt.Errorf("/etc/fstab:%d: %.300s (%w)", m.Line, message, err)
 }
 
-// RunFstab implements FstabRole. Descriptor 3 is the users' mount namespace.
+// RunFstab implements FstabRole. For a mount, descriptor 3 is the users' mount namespace.
 func RunFstab() error {
+	var input roleInput
+	if err := json.NewDecoder(os.Stdin).Decode(&input); err != nil {
+		return err
+	}
+	if input.Unmount != nil {
+		return input.Unmount.answer()
+	}
 	if err := EnterInherited(); err != nil {
 		return err
 	}
-	var m fstab.Mount
-	if err := json.NewDecoder(os.Stdin).Decode(&m); err != nil {
-		return err
-	}
+	m := input.Mount
 	// The programs read the line from a temporary fstab, which keeps passwords out of the process list.
 	const script = `PATH=/usr/sbin:/usr/bin:/sbin:/bin
 if [ "$1" = swap ]; then LIBMOUNT_FSTAB=$4 exec swapon -a; fi

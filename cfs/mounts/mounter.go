@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -41,8 +42,12 @@ func (mt *Mounter) Mount(ctx context.Context, m cfsd.Mount, at string, options [
 	if err != nil {
 		return err
 	}
-	defer func() { _ = unix.Close(tree) }()
-	return place(tree, at, options, flags)
+	closeTree := sync.OnceFunc(func() { _ = unix.Close(tree) })
+	defer closeTree()
+	return mt.Guards.change(ctx, m, func() error {
+		defer closeTree() // it would keep the mount busy for the next change
+		return mt.place(m, tree, at, options, flags)
+	})
 }
 
 // start starts a CFS client and returns the descriptor of a detached mount of it.
@@ -56,13 +61,13 @@ func (mt *Mounter) start(ctx context.Context, m cfsd.Mount) (tree int, err error
 	return tree, err
 }
 
-// place attaches a detached mount in the calling thread's namespace.
-func place(tree int, at string, options []string, flags int) error {
+// place holds a detached mount of m, and attaches it in the calling thread's namespace. Call it within Guards.change.
+func (mt *Mounter) place(m cfsd.Mount, tree int, at string, options []string, flags int) error {
 	var attr unix.MountAttr
 	for _, o := range options {
 		attr.Attr_set |= catalog.Restrictions()[o]
 	}
-	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr)
+	err := errors.Join(mt.Guards.hold(m, tree), unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr))
 	if err == nil {
 		err = unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
 	}
@@ -110,18 +115,23 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 	if m.Number, err = mt.deviceNumber(m); err != nil {
 		return fmt.Errorf("choose a device number: %w", err)
 	}
-	if !served {
-		if err := mt.Users.Do(ctx, func() error {
-			return errors.Join(LinkDevice(m.Name(), disk.Source), attachDisk(m))
-		}); err != nil {
+	return mt.Guards.change(ctx, m, func() error {
+		if err := mt.Guards.guardDirect(ctx, m); err != nil {
 			return err
 		}
-	}
-	placed, err := mt.swap(ctx, m)
-	if !placed && !served {
-		err = errors.Join(err, mt.Remove(m))
-	}
-	return err
+		if !served {
+			if err := mt.Users.Do(ctx, func() error {
+				return errors.Join(LinkDevice(m.Name(), disk.Source), attachDisk(m))
+			}); err != nil {
+				return err
+			}
+		}
+		placed, err := mt.swap(ctx, m)
+		if !placed && !served {
+			err = errors.Join(err, mt.Remove(m))
+		}
+		return err
+	})
 }
 
 // checkUnused returns the users' mounts, or errInUse if a process uses the direct mount of m's disk.
@@ -141,6 +151,9 @@ func (mt *Mounter) checkUnused(ctx context.Context, m cfsd.Mount) ([]proc.Mount,
 	default:
 		err = mt.Users.Do(ctx, func() error { used = inUse(m.Dir); return nil })
 	}
+	if !used && err == nil {
+		used, err = copiesInUse(mounted, m.Dir)
+	}
 	if used {
 		return nil, errInUse
 	}
@@ -154,10 +167,8 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 	if err != nil {
 		return false, err
 	}
-	mt.Guards.arming.RLock()
-	defer mt.Guards.arming.RUnlock()
-	defer func() { _ = unix.Close(tree) }() // it keeps the new mount busy
-	mounted, err := mt.checkUnused(ctx, m)  // programs may have entered or mounted while the server started
+	defer func() { _ = unix.Close(tree) }()
+	mounted, err := mt.checkUnused(ctx, m) // programs may have entered or mounted while the server started
 	if err != nil {
 		return false, err
 	}
@@ -170,31 +181,60 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 			return err
 		}
 		defer submounts.Close()
-		if placed {
-			if err := uncover(m.Dir, inner); err != nil {
-				return err
-			}
-			return submounts.Attach("/")
-		}
-		if err := place(tree, m.Dir, disk.Options, moveBeneath); err != nil {
+		direct, err := CloneTrees([]string{m.Dir})
+		if err != nil {
 			return err
 		}
-		placed = true
-		// Attach the submounts first, so that no program finds their empty mount points.
-		return errors.Join(submounts.attachAt(tree, m.Dir), uncover(m.Dir, inner))
+		defer direct.Close()
+		existed := placed
+		if existed {
+			if err = uncover(ctx, m.Dir, inner); err == nil {
+				err = submounts.Attach("/")
+			}
+		} else if err = mt.place(m, tree, m.Dir, disk.Options, moveBeneath); err == nil {
+			placed = true
+			// Attach the submounts first, so that no program finds their empty mount points.
+			err = errors.Join(submounts.attachAt(tree, m.Dir), uncover(ctx, m.Dir, inner))
+		}
+		if err != nil || len(inner) == 0 {
+			return err
+		}
+		if err = checkNoneEntered(mounted, m.Dir); err == nil {
+			return nil
+		}
+		undoErr := restoreDirect(ctx, direct, inner, existed)
+		placed = existed || undoErr != nil
+		return errors.Join(err, undoErr)
 	})
-	if err == nil {
-		err = mt.Guards.arm(ctx, m.Name())
-	}
 	return placed, err
 }
 
-// uncover removes the top mount at dir. If it has no submounts, the kernel checks atomically that it is unused.
-func uncover(dir string, submounts []string) error {
-	if len(submounts) > 0 {
-		return unix.Unmount(dir, unix.MNT_DETACH)
+// restoreDirect makes a clone of the direct mounts visible again. Unless keepCFS is set, it removes the CFS mount.
+func restoreDirect(ctx context.Context, direct Trees, inner []string, keepCFS bool) error {
+	dir := direct.dirs[0]
+	if keepCFS {
+		if err := errors.Join(unix.Chdir(dir), direct.Attach("/")); err != nil {
+			return err
+		}
+		var err error
+		for _, at := range inner { // now hidden; the next attempt attaches them again
+			err = errors.Join(err, unix.Unmount(at[len(dir)+1:], unix.MNT_DETACH))
+		}
+		return err
 	}
-	err := unix.Unmount(dir, 0)
+	err := unix.MoveMount(direct.fds[0], "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveBeneath)
+	if err != nil {
+		return fmt.Errorf("restore the direct mount: %w", err)
+	}
+	return uncover(ctx, dir, inner)
+}
+
+// uncover removes the top mount at dir. If it has no submounts, the kernel checks atomically that it is unused.
+func uncover(ctx context.Context, dir string, submounts []string) error {
+	if len(submounts) > 0 {
+		return unmountAs(ctx, unix.Gettid(), dir, unix.MNT_DETACH)
+	}
+	err := unmountAs(ctx, unix.Gettid(), dir, 0)
 	if errors.Is(err, unix.EBUSY) {
 		return errInUse
 	}

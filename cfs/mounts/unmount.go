@@ -70,11 +70,7 @@ func (u *Unmounter) Unmount(ctx context.Context, tid int, path string, flags int
 	if err := u.checkIdle(ctx, m); err != nil {
 		return false, err
 	}
-	defer u.Hurry() // restores the guard if the unmount fails
-	if err := u.Guards.remove(ctx, m.Name()); err != nil {
-		return false, err
-	}
-	if err := asThread(tid, func() error { return unix.Unmount(path, flags) }); err != nil {
+	if err := u.Guards.withoutHold(ctx, m, func() error { return unmountAs(ctx, tid, path, flags) }); err != nil {
 		return false, err
 	}
 	return true, u.awaitRelease(ctx, m)
@@ -170,7 +166,9 @@ func (u *Unmounter) serveBusy(ctx context.Context, name *wrapperspb.StringValue)
 		return wrapperspb.Bool(false), err
 	}
 	busy := len(all) > 1 || Top(mounted, m.Dir).ID != all[0].ID || guestsUse(m.Dir)
-	err = u.Users.Do(ctx, func() error { busy = busy || inUse(m.Dir); return nil })
+	err = u.Guards.withoutHold(ctx, m, func() error {
+		return u.Users.Do(ctx, func() error { busy = busy || inUse(m.Dir); return nil })
+	})
 	return wrapperspb.Bool(busy), err
 }
 

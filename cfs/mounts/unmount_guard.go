@@ -3,6 +3,7 @@ package mounts
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -11,28 +12,29 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/supervise"
 	"ssi/cfs/synchook"
+	"ssi/internal/errno"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
-// guardSuffix ends the name of the mount point of an unmountGuard.
+// guardSuffix ends the name of the mount point of a guard.
 const guardSuffix = ".umount"
 
-// unmountGuard delays umount(2) of a disk that this node serves until all nodes have flushed. It is for services,
-// whose system calls are not caught. The node daemon mounts it, and the cfs daemon serves it.
-type unmountGuard struct {
-	mountID string // of the users' mount
-	stop    context.CancelFunc
-	settled chan struct{} // closed after the first attempt to mount it
-	ended   chan struct{} // closed when its mounts are gone
-}
-
-// Guards manages one unmountGuard for each disk that this node serves.
+// Guards keeps the users' mount of each disk either guarded or held. It is for services, whose system calls are not
+// intercepted.
+//
+// A guard delays umount(2) on the disk's server until all nodes have flushed. Other nodes have one too, which the cfs
+// daemon answers at once, so a change of server needs no step here. A hold is a descriptor in PID 1 that makes
+// umount(2) fail with EBUSY. A mount is held before it is attached, and settle replaces the hold with a guard. All
+// state is in PID 1, the cfs daemon and the mount tables, so a new node daemon continues from any step.
 type Guards struct {
 	Daemon *cfsd.Control
 	Users  *Namespace
@@ -40,162 +42,250 @@ type Guards struct {
 
 	Load func(module string) error // loads a kernel module from the machine's own root
 
-	arming   sync.RWMutex // held to read while a new mount is kept busy; see arm
-	mounting sync.Mutex   // held while a guard is mounted or unmounted
-
 	mu     sync.Mutex
-	byName map[string]*unmountGuard
+	byName map[string]*guardedDisk
 }
 
-// stop begins to remove the guard of a disk.
-func (gs *Guards) stop(name string) {
+type guardedDisk struct {
+	turn   *semaphore.Weighted // held while the disk's mount, guard or hold changes
+	failed bool                // the last settle has failed; protected by turn
+}
+
+func (gs *Guards) disk(name string) *guardedDisk {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
-	if g := gs.byName[name]; g != nil {
-		g.stop()
+	if gs.byName == nil {
+		gs.byName = map[string]*guardedDisk{}
 	}
-}
-
-// remove ends a guard before this process unmounts the disk itself. If the process were killed while it waits for the
-// guard, it could never exit, because the guard waits for the next node daemon.
-func (gs *Guards) remove(ctx context.Context, name string) error {
-	gs.arming.Lock()
-	gs.stop(name)
-	gs.arming.Unlock()
-	return gs.detach(ctx, name)
-}
-
-// detach closes and unmounts a guard, which may be that of an earlier daemon.
-func (gs *Guards) detach(ctx context.Context, name string) error {
-	gs.mounting.Lock()
-	defer gs.mounting.Unlock()
-	if err := gs.Daemon.Unguard(ctx, name); err != nil {
-		return err
+	if gs.byName[name] == nil {
+		gs.byName[name] = &guardedDisk{turn: semaphore.NewWeighted(1)}
 	}
-	synchook.Detach(guardDir(name))
-	_ = unix.Rmdir(guardDir(name)) // there may be none
-	return nil
+	return gs.byName[name]
 }
 
 func guardDir(name string) string { return filepath.Join(cfsd.Dir, name+guardSuffix) }
 
 // guardsApply is false without services, and in a container, where a waiting guard would block sync(2) on the host.
+// It is also false during a shutdown, when the cfs daemon flushes and then ends.
 func guardsApply() bool {
 	services, _ := Rooted()
-	return services && keeper.OnMachine()
+	return services && keeper.OnMachine() && !supervise.ShuttingDown()
 }
 
-// arm returns when a disk that has just been shared has its guard. A guard cannot be mounted earlier, because the
-// removal of the direct mount would propagate to it. So the caller keeps the new mount busy, and holds gs.arming.
-func (gs *Guards) arm(ctx context.Context, name string) error {
-	if !guardsApply() {
+// Run calls Update periodically until ctx ends. It does not need the cluster.
+func (gs *Guards) Run(ctx context.Context) {
+	for range retry.Until(ctx, pollInterval, pollInterval) {
+		gs.Update(ctx)
+	}
+}
+
+// Update begins to settle each disk that is not being changed.
+func (gs *Guards) Update(ctx context.Context) {
+	if !keeper.OnMachine() {
+		return
+	}
+	var names []string
+	dirs, _ := filepath.Glob(guardDir("*")) // the pattern is valid
+	for _, dir := range dirs {
+		names = append(names, strings.TrimSuffix(filepath.Base(dir), guardSuffix))
+	}
+	for _, m := range gs.Daemon.Plan().Mounts {
+		if m.Dir != "/" && !slices.Contains(names, m.Name()) {
+			names = append(names, m.Name())
+		}
+	}
+	for _, name := range names {
+		if d := gs.disk(name); d.turn.TryAcquire(1) {
+			go func() { // never awaited, as in Enforcer.try: a lookup may block on an absent server
+				defer d.turn.Release(1)
+				gs.settleAndLog(ctx, name)
+			}()
+		} else if supervise.ShuttingDown() {
+			_ = gs.Daemon.DropHold(name) // the cfs daemon drops it too when it ends
+		}
+	}
+}
+
+// change calls f, which may mount, hold or unmount the disk, and then settles the disk.
+func (gs *Guards) change(ctx context.Context, m cfsd.Mount, f func() error) error {
+	if m.Dir == "/" || !keeper.OnMachine() {
+		return f()
+	}
+	d := gs.disk(m.Name())
+	if err := d.turn.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer d.turn.Release(1)
+	err := f()
+	// A new thread is in the daemon's mount namespace.
+	return sys.OnThread(func() error { gs.settleAndLog(ctx, m.Name()); return err })
+}
+
+// withoutHold is change for an f that calls umount(2). The guard stays in place.
+func (gs *Guards) withoutHold(ctx context.Context, m cfsd.Mount, f func() error) error {
+	return gs.change(ctx, m, func() error {
+		if m.Dir == "/" || !keeper.OnMachine() {
+			return f()
+		}
+		if gs.settleAndLog(ctx, m.Name()); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := gs.Daemon.DropHold(m.Name()); err != nil { // there is one only if no guard can be mounted
+			return err
+		}
+		return f()
+	})
+}
+
+// hold keeps the mount that is open as tree busy until it has a guard. Call it within change.
+func (gs *Guards) hold(m cfsd.Mount, tree int) error {
+	_, rooted := Rooted()
+	if booting := !rooted && keeper.OnMachine(); m.Dir == "/" || !booting && !guardsApply() {
 		return nil
 	}
-	table, err := gs.Users.OpenTable(ctx)
+	return gs.Daemon.Hold(m.Name(), tree)
+}
+
+func (gs *Guards) settleAndLog(ctx context.Context, name string) {
+	d, err := gs.disk(name), gs.settle(ctx, name)
+	if err != nil && !d.failed && ctx.Err() == nil {
+		gs.Log.Warn("umount(2) in a service may fail with EBUSY until this disk has its guard",
+			"op", "umount", "mount", name, "err", err)
+	}
+	d.failed = err != nil
+}
+
+// settle gives a disk the guard that its mounts require, and then drops its hold. The caller has the disk's turn.
+func (gs *Guards) settle(ctx context.Context, name string) error {
+	if _, rooted := Rooted(); !rooted && !supervise.ShuttingDown() { // the mounts have yet to move to their places
+		return nil
+	}
+	m, planned := gs.Daemon.Plan().Mount(name)
+	if !guardsApply() || !planned && unix.Access(cfsd.Mount{Source: name}.DiskPath(), unix.F_OK) != nil {
+		return errors.Join(gs.Daemon.DropHold(name), gs.remove(ctx, name))
+	}
+	mounted, err := gs.sharedMounts(ctx)
 	if err != nil {
 		return err
 	}
-	err = errors.Join(gs.update(ctx, table), table.Close())
-	gs.mu.Lock()
-	g := gs.byName[name]
-	gs.mu.Unlock()
-	if err != nil || g == nil {
+	i := slices.IndexFunc(mounted, func(o proc.Mount) bool { return o.Dir == m.Dir && o.Source == name })
+	if i < 0 || !propagates(mounted, mounted[i]) { // a guard may still be flushing, so it stays
+		return gs.Daemon.DropHold(name)
+	}
+	covered := Top(mounted, m.Dir).ID != mounted[i].ID
+	state, err := gs.state(ctx, name)
+	switch {
+	case errno.Is(err, errno.NotFound): // the cfs daemon of an earlier version has no guards
+	case err != nil:
 		return err
+	case state == guardRaised && covered: // the CFS mount stays held until the direct mount is gone
+		return nil
+	case state != guardArmed:
+		if !covered {
+			err = gs.holdByPath(ctx, m)
+		}
+		if err = errors.Join(err, gs.arm(ctx, m)); err != nil {
+			return err
+		}
 	}
-	select {
-	case <-g.settled:
-	case <-g.ended:
-	case <-ctx.Done():
-	}
-	return context.Cause(ctx)
+	return gs.Daemon.DropHold(name)
 }
 
-// update starts and stops guards to match the disks that this node serves. When ctx ends, they are left to the
-// next daemon.
-func (gs *Guards) update(ctx context.Context, table Table) error {
+// guardDirect guards the direct mount of a disk that is about to be shared. Once the cfs daemon has a mount of its
+// own, the kernel no longer flushes the disk for umount(2). Call it within change.
+func (gs *Guards) guardDirect(ctx context.Context, m cfsd.Mount) error {
 	if !guardsApply() {
 		return nil
 	}
-	gs.mu.Lock() // first, so that concurrent calls do not act on outdated mounts
-	defer gs.mu.Unlock()
-	mounted, err := table.Mounts()
-	if err != nil {
+	mounted, err := gs.sharedMounts(ctx)
+	if err != nil || HasCFS(mounted, m) || !propagates(mounted, Top(mounted, m.Dir)) {
 		return err
 	}
-	plan := gs.Daemon.Plan()
-	if gs.byName == nil {
-		gs.byName = map[string]*unmountGuard{}
+	state, err := gs.state(ctx, m.Name())
+	if err == nil && state != guardArmed {
+		err = gs.arm(ctx, m)
 	}
-	for name, g := range gs.byName {
-		select {
-		case <-g.ended:
-			delete(gs.byName, name)
-		default:
-			// A guard whose mount is gone may still be flushing, so it stays until the disk is released.
-			m, _ := plan.Mount(name)
-			if top := Top(mounted, m.Dir); m.Node != plan.Self || top.Source == name && top.ID != g.mountID {
-				g.stop()
-			}
-		}
+	if err != nil && !errno.Is(err, errno.NotFound) && !errors.Is(err, unix.ENOENT) { // settle logs a missing driver
+		return fmt.Errorf("guard the disk against umount(2): %w", err)
 	}
-	for _, m := range plan.Mounts {
-		top := Top(mounted, m.Dir)
-		propagates := slices.ContainsFunc(mounted, func(o proc.Mount) bool { return o.ID == top.Parent && o.Shared })
-		if m.Node != plan.Self || m.Dir == "/" || top.Source != m.Name() || !propagates ||
-			gs.byName[m.Name()] != nil {
-			continue
-		}
-		gs.start(ctx, m.Name(), top.ID, func(ctx context.Context, settle func()) { gs.run(ctx, m, settle) })
-	}
-	dirs, err := filepath.Glob(guardDir("*"))
-	for _, dir := range dirs { // an earlier daemon may have left the guard of a disk that is gone
-		name := strings.TrimSuffix(filepath.Base(dir), guardSuffix)
-		if m, _ := plan.Mount(name); m.Node != plan.Self && gs.byName[name] == nil {
-			gs.start(ctx, name, "", func(context.Context, func()) {})
-		}
-	}
-	return err
+	return nil
 }
 
-// start calls run in a goroutine and then removes the guard, unless ctx has ended. The caller holds gs.mu.
-func (gs *Guards) start(ctx context.Context, name, mountID string, run func(_ context.Context, settle func())) {
-	wanted, stop := context.WithCancel(ctx)
-	g := &unmountGuard{mountID: mountID, stop: stop, settled: make(chan struct{}), ended: make(chan struct{})}
-	gs.byName[name] = g
-	go func() { // never awaited, as in Enforcer.try: the lookup may block on an absent server
-		defer close(g.ended)
-		defer stop()
-		if run(wanted, sync.OnceFunc(func() { close(g.settled) })); ctx.Err() == nil {
-			_ = gs.detach(ctx, name) // it fails only if this daemon is exiting
-		}
-	}()
-}
-
-// run mounts a guard, unless an earlier daemon has done so, and waits until the guard is gone or ctx ends.
-func (gs *Guards) run(ctx context.Context, m cfsd.Mount, settle func()) {
-	existed := false
-	for range retry.Until(ctx, time.Millisecond, pollInterval) {
-		switch guarded, err := gs.Daemon.Guarded(ctx, m.Name()); {
-		case err != nil: // the cfs daemon is restarting
-			continue
-		case guarded:
-		case existed:
-			return
-		default:
-			if err := gs.mount(ctx, m); err != nil && ctx.Err() == nil {
-				gs.Log.Error("umount(2) in a service does not wait for this disk; run `sync` first",
-					"op", "umount", "dir", m.Dir, "err", err)
-				settle()
-				<-ctx.Done()
-			}
-		}
-		existed = true
-		settle()
+// sharedMounts returns the users' mounts. If the services have not yet made them shared, it does so in the same way.
+func (gs *Guards) sharedMounts(ctx context.Context) ([]proc.Mount, error) {
+	mounted, err := gs.Users.Mounts(ctx)
+	if err != nil || Root(mounted).Shared {
+		return mounted, err
 	}
+	if err := gs.Users.Do(ctx, func() error {
+		return errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""),
+			unix.Mount("", "/proc", "", unix.MS_REC|unix.MS_SLAVE, ""))
+	}); err != nil {
+		return nil, err
+	}
+	return gs.Users.Mounts(ctx)
 }
 
-// mount mounts a guard and offers it to the cfs daemon.
-func (gs *Guards) mount(ctx context.Context, m cfsd.Mount) error {
+// propagates reports whether an unmount of m reaches other namespaces. If not, a service can unmount only its copy.
+func propagates(mounted []proc.Mount, m proc.Mount) bool {
+	return slices.ContainsFunc(mounted, func(o proc.Mount) bool { return o.ID == m.Parent && o.Shared })
+}
+
+// holdByPath holds a mount that is already attached, for example by an earlier version.
+func (gs *Guards) holdByPath(ctx context.Context, m cfsd.Mount) error {
+	return gs.Users.Do(ctx, func() error {
+		fd, err := unix.Open(m.Dir, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		return errors.Join(gs.hold(m, fd), unix.Close(fd))
+	})
+}
+
+type guardState int
+
+const (
+	guardAbsent   guardState = iota
+	guardArmed               // it reports the unmount of the lowest mount at the disk's directory
+	guardRaised              // another mount has been placed beneath the one that it guards
+	guardFlushing            // it is unmounted, and the caller of umount(2) waits
+)
+
+func (gs *Guards) state(ctx context.Context, name string) (guardState, error) {
+	if served, err := gs.Daemon.Guarded(ctx, name); err != nil || !served {
+		return guardAbsent, err
+	}
+	table, err := os.ReadFile("/proc/self/mountinfo")
+	stack := slices.DeleteFunc(proc.Mounts(string(table)), func(o proc.Mount) bool { return o.Dir != guardDir(name) })
+	switch {
+	case !strings.HasPrefix(Top(stack, guardDir(name)).Kind, "fuseblk"):
+		return guardFlushing, err
+	case len(stack) > 2: // the slave of the mount point, and the guard
+		return guardRaised, nil
+	}
+	return guardArmed, nil
+}
+
+// awaitFlush waits a limited time for a guard that is flushing. Closing it would let umount(2) return early.
+func (gs *Guards) awaitFlush(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, supervise.HangTimeout)
+	defer cancel()
+	for range retry.Until(ctx, time.Millisecond, fastPollInterval) {
+		if state, err := gs.state(ctx, name); err != nil || state != guardFlushing {
+			return err
+		}
+	}
+	return fmt.Errorf("an earlier umount is still flushing: %w", context.Cause(ctx))
+}
+
+// arm mounts a new guard, and returns when the cfs daemon serves it.
+func (gs *Guards) arm(ctx context.Context, m cfsd.Mount) error {
+	if err := gs.awaitFlush(ctx, m.Name()); err != nil {
+		return err
+	}
+	if err := gs.remove(ctx, m.Name()); err != nil {
+		return err
+	}
 	_ = gs.Load("loop") // the listener reports a missing driver
 	var parent int
 	if err := gs.Users.Do(ctx, func() (err error) {
@@ -205,13 +295,7 @@ func (gs *Guards) mount(ctx context.Context, m cfsd.Mount) error {
 		return err
 	}
 	defer func() { _ = unix.Close(parent) }()
-	gs.mounting.Lock()
-	defer gs.mounting.Unlock()
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
 	dir := guardDir(m.Name())
-	synchook.Detach(dir) // an earlier guard, whose connection is closed
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -221,6 +305,20 @@ func (gs *Guards) mount(ctx context.Context, m cfsd.Mount) error {
 	}
 	if err != nil {
 		synchook.Detach(dir)
+		return err
 	}
+	_, err = gs.Daemon.Guarded(ctx, m.Name())
 	return err
+}
+
+// remove closes and unmounts the guard of a disk, if it has one.
+func (gs *Guards) remove(ctx context.Context, name string) error {
+	if dirs, _ := filepath.Glob(guardDir("*")); !slices.Contains(dirs, guardDir(name)) { // stat would ask the guard
+		return nil
+	}
+	if err := gs.Daemon.Unguard(ctx, name); err != nil {
+		return err
+	}
+	synchook.Detach(guardDir(name))
+	return unix.Rmdir(guardDir(name))
 }
