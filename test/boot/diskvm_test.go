@@ -28,16 +28,24 @@ func foundWithLeftovers(m *harness.Machines) {
 func TestMachineServesDisks(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	data, other := harness.EmptyDisk(t), harness.EmptyDisk(t)
+	data, other, atBoot := harness.EmptyDisk(t), harness.EmptyDisk(t), harness.EmptyDisk(t)
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Services: true, Python: true, ExtraPackages: "fakeroot", Direct: true, Unencrypted: true,
-		Count: 1, Voters: 1})
-	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data, other) })
+		Count: 1, Voters: 1, Files: map[string]string{
+			"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n/dev/vdd /mnt ext4 defaults 0 0\n"}})
+	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data, other, atBoot) })
 	foundWithLeftovers(m)
 	m.WaitOutput(m.First, harness.SlowPoll+"systemctl is-system-running", "running")
-	for _, disk := range [][2]string{{"/dev/vdb", "/srv/d"}, {"/dev/vdc", harness.CollidingMountPoint}} {
-		m.Must(m.First, "mount --mkdir "+disk[0]+" "+disk[1])
-		m.WaitOutput(m.First, "findmnt -no FSTYPE "+disk[1], "fuse.cfs")
+	shared := func(dir string) {
+		m.WaitOutput(m.First, "ssi mounts | grep -q "+dir+" && findmnt -no FSTYPE "+dir, "fuse.cfs")
 	}
+	released := func() {
+		m.WaitOutput(m.First, "ssi cfs status >/run/status && ! grep -q /srv/d /run/status && echo released",
+			"released")
+	}
+	m.Must(m.First, "mount --mkdir /dev/vdb /srv/d")
+	shared("/srv/d")
+	m.Must(m.First, "mount --mkdir /dev/vdc "+harness.CollidingMountPoint)
+	shared(harness.CollidingMountPoint)
 	m.ExpectLine(m.First, "echo $(stat -c %Ld /srv/d "+harness.CollidingMountPoint+")", "3101 3102")
 	m.Must(m.First, "umount "+harness.CollidingMountPoint)
 	harness.ExpectUnmounted(t, other.Path)
@@ -51,24 +59,33 @@ func TestMachineServesDisks(t *testing.T) {
 	}
 	stores("", "sync()")
 	stores("", "syncfs(os.open(d, 0))")
+	m.Must(m.First, "! umount /srv/d </srv/d/file") // a failed unmount must leave the guard
 	for _, first := range []string{"", "pkill -9 -xf ssi.node", "pkill -9 -xf ssi.cfs"} {
 		stores(first, "umount(d)")
-		m.WaitOutput(m.First, "ssi cfs status >/run/status && ! grep -q /srv/d /run/status && echo released", "released")
+		released()
 		m.Must(m.First, "mount /dev/vdb /srv/d")
-		m.WaitOutput(m.First, "losetup", "cfs-sync") // the last guard must not delay the shutdown
+		shared("/srv/d")
 	}
 	// A service unmounts a disk as soon as it is shared. The call may fail with EBUSY, but must not skip the flush.
 	m.Must(m.First, "umount /srv/d")
-	m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; d = b"/srv/d"; `+
-		`libc = ctypes.CDLL(None); assert os.system("mount /dev/vdb /srv/d") == 0; `+
-		`until = lambda f: any(iter(f, None)); until(lambda: "/srv/d ext4" not in open("/proc/mounts").read()); `+
-		`writes = lambda: open("/sys/block/vdb/stat").read().split()[4]; `+
-		`open(d + b"/file", "wb", 0).write(b"early"); before = writes(); `+
-		`until(lambda: libc.umount(d) == 0); os._exit(writes() == before)'`)
-	harness.ExpectOnDisk(t, data.Path, "file", "early")
-	m.WaitOutput(m.First, "ssi cfs status >/run/status && ! grep -q /srv/d /run/status && echo released", "released")
+	for _, signal := range []string{"0", "9"} { // for the node daemon
+		m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; `+
+			`d = b"/srv/d"; node = int(os.popen("pgrep -xf ssi.node").read()); `+
+			`libc = ctypes.CDLL(None); assert os.system("mount /dev/vdb /srv/d") == 0; `+
+			`until = lambda f: any(iter(f, None)); until(lambda: "/srv/d ext4" not in open("/proc/mounts").read()); `+
+			`os.kill(node, `+signal+`); writes = lambda: open("/sys/block/vdb/stat").read().split()[4]; `+
+			`open(d + b"/file", "wb", 0).write(b"early`+signal+`"); before = writes(); `+
+			`until(lambda: libc.umount(d) == 0); os._exit(writes() == before)'`)
+		harness.ExpectOnDisk(t, data.Path, "file", "early"+signal)
+		released()
+	}
 	m.Must(m.First, "mount /dev/vdb /srv/d")
-	m.WaitOutput(m.First, "losetup", "cfs-sync")
+	shared("/srv/d") // the last guard must not delay the shutdown
+	// A disk that was shared before the services started has a guard, and is no longer held.
+	shared("/mnt")
+	m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; `+
+		`open("/mnt/file", "wb", 0).write(b"boot"); os._exit(ctypes.CDLL(None).umount(b"/mnt"))'`)
+	harness.ExpectOnDisk(t, atBoot.Path, "file", "boot")
 	m.Must(m.First, "ssi doctor | grep '^ok *kernel *stacks'")
 	m.First.Type("echo last >/srv/d/file; ssi poweroff")
 	m.First.Off()
