@@ -48,6 +48,7 @@ func (l *asyncErrors) newCursor() errorCursor {
 func (c *Client) failFile(n *inode, e unix.Errno) {
 	n.asyncErrors = asyncErrors{err: e, errSeq: n.errSeq + 1, unseen: true, lossID: n.lossID}
 	c.saveErrors(n)
+	c.rejectCached(n)
 }
 
 // recordLoss records a lost change for fsync(2) and syncfs(2). Call it before the log shows the change as failed or
@@ -114,6 +115,9 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		wire.Decode(e[1], &s)
 		n := c.getInode(string(e[0][8:]))
 		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID}
+		if n.hasPages && n.dir == nil {
+			n.rejections++
+		}
 	}
 	for _, e := range entries[keyDiskLoss] {
 		c.diskLossID = binary.BigEndian.Uint64(e[1])

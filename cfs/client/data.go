@@ -194,6 +194,9 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 		return e
 	}
 	q.noteFileLoss(n, reply)
+	if e := q.awaitPurge(n); e != 0 {
+		return e
+	}
 	if e == unix.ESTALE { // the file is gone, so there is nothing to sync
 		e = 0
 	}

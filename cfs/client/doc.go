@@ -28,7 +28,8 @@
 // append to finish (write_append.go). When an append races with a truncation, the client corrects the size
 // (size_overshoot.go). Mapped pages cannot undo a write (mapping_overlay.go), and the client detects their loss
 // (mapping.go). The client tracks moved directories (dentry_relocate.go). Where FUSE does not report a thread's
-// progress, the client reads /proc (kernel_threads.go, kernel_probe.go).
+// progress, the client reads /proc (kernel_threads.go, kernel_probe.go). Pages whose write has failed are dropped
+// (write_rejected.go).
 //
 // # Passthrough
 //
@@ -69,7 +70,7 @@
 //
 // Run has one goroutine that receives from the server, and one per mount that reads and answers kernel requests. When
 // a mount's goroutine must block, a new goroutine replaces it. Further goroutines notify the kernel: one per file
-// being revoked, per write-back inode being written, and per directory with stale dentries. One goroutine replays
+// being revoked or purged, per write-back inode being written, and per directory with stale dentries. One replays
 // inotify events, one polls for killed programs, and two look for futex waiters. Client.mu guards all state and is
 // released only to wait. No blocking operation runs under it.
 //

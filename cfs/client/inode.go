@@ -71,6 +71,7 @@ type inode struct {
 	readerState
 	callState
 	mappingState
+	rejectedState
 }
 
 func (n *inode) hasAttr() bool { return n.attr.Mode != 0 }

@@ -157,6 +157,9 @@ func (c *Client) suspend() {
 
 // handleReady is called when a server has answered Ready.
 func (c *Client) handleReady() {
+	for _, n := range c.inodes { // an earlier process may have left rejected pages
+		c.purgeLater(n)
+	}
 	c.serving, c.fenced, c.suspended = true, false, false
 	if c.commandsStopped {
 		c.commandsStopped = false

@@ -168,6 +168,9 @@ func (q *request) flush(n *inode) unix.Errno {
 		}
 	}
 	if o != nil && opensForWrite(o.flags) {
+		if e := q.awaitPurge(n); e != 0 {
+			return e
+		}
 		return n.takeCloseError(o)
 	}
 	return 0

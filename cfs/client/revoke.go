@@ -83,11 +83,11 @@ func (n *inode) abortRevoke() {
 }
 
 // mustDrop reports whether the kernel has pages that the revocation must invalidate.
-func (n *inode) mustDrop() bool { return n.hasPages && (n.revokeTo == token.None || n.exclusive()) }
+func (n *inode) mustDrop() bool { return n.hasPages && (n.revokeTo == token.None || n.mustReturnAll()) }
 
 // returnToken completes a revocation.
 func (c *Client) returnToken(n *inode) {
-	if n.exclusive() {
+	if n.mustReturnAll() {
 		n.revokeTo = token.None
 	}
 	// The kernel applies this node's last change only when the calling thread runs again, possibly after another node

@@ -94,6 +94,9 @@ func (c *Client) Syncfs(ctx context.Context) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if err := c.purgeAll(ctx); err != nil {
+		return fmt.Errorf("sync %s: %w", c.config.Name, err)
+	}
 	if e := unix.Errno(c.failure.Errno); e != 0 && !c.failure.Reported {
 		c.failure.Reported = true
 		c.saveFailure()

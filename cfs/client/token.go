@@ -220,11 +220,11 @@ func (c *Client) downgrade(n *inode, keep token.Mode) {
 	}
 	n.markedDirty, n.markedBytes, n.overlay, n.extending = false, 0, nil, false
 	if n.token == token.None {
-		n.fresh = false
+		n.fresh, n.purged, n.cachedChange = false, n.rejections, nil
 		c.dropCaches(n)
 		c.watchFutexes(n)
 		if n.wb != nil {
-			n.wb.sizeSynced = false
+			n.wb.sizeSynced, n.wb.oversized = false, false
 		}
 	}
 	c.saveInode(n)

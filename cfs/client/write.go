@@ -19,6 +19,10 @@ func (q *request) write(n *inode) (e unix.Errno) {
 		written, e = q.writePages(n, &in)
 	} else {
 		written, e = q.writeCall(n, &in)
+		short := written.to-written.from < uint64(len(q.Input))
+		if short && n.exclusive() && e != errRestart && e != errStopped {
+			q.rejectCached(n) // the data may be in a mapped page, or have reached the server through an overlay
+		}
 	}
 	if e == 0 {
 		q.Count(written.to - written.from)
@@ -39,6 +43,12 @@ func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno)
 	}
 	if e != 0 && e != errRestart && e != errStopped {
 		q.recordLoss(e, n.handle)
+		if n.hasRejected() && n.lostPageDrops == 0 {
+			// The pages cannot be dropped before this answer. Given an error, the kernel would return it from msync(2)
+			// at once (fuse_fsync in fs/fuse/file.c). So Fsync and Flush report it, after they have dropped the pages.
+			q.invalidateAttr(n)
+			return span{in.Offset, in.Offset + uint64(len(q.Input))}, 0
+		}
 	}
 	if e == 0 {
 		n.stored = n.mappers > 0
@@ -202,6 +212,9 @@ func (q *request) writeHeld(n *inode, in *fuse.IO, offset uint64, uid uint32) (s
 		count = min(count, ch.count())
 	} else {
 		n.attr.Mtime, n.attr.Ctime = r.Time, r.Time
+		if in.How&fuse.WriteCache != 0 || q.onWBMount() || n.blocks != nil {
+			n.cachedChange = ch
+		}
 	}
 	n.attr.Size = max(n.attr.Size, r.Offset+count)
 	n.updateBlocks(r.Offset, q.Input[:count])

@@ -33,6 +33,7 @@ type writeBackInode struct {
 	size        uint64 // the kernel's size once all pages are written back, or unknownSize
 	barrierOpen bool   // the I/O barrier may be open
 	sizeSynced  bool   // the kernel's size equals the file's, plus any data awaiting write-back
+	oversized   bool   // the kernel's size may include a rejected write; ends with the token
 	resizing    bool
 	locksLost   bool              // one of its open files has lost its locks
 	flushesDue  int               // remaining rounds of writeBackLater

@@ -133,6 +133,9 @@ func (q *request) passIOBarrier(n *inode) unix.Errno {
 		e = q.holdData(n, token.Read)
 	}
 	if e == 0 {
+		e = q.deferOversizedRead(n)
+	}
+	if e == 0 {
 		e = q.syncWBSize(n)
 	}
 	if e != 0 {
@@ -185,7 +188,7 @@ func (c *Client) wbAttr(n *inode) fuse.Attr {
 
 // wbAttrTTL returns the attribute timeout of a write-back inode, which is how long its I/O barrier stays open.
 func (c *Client) wbAttrTTL(n *inode) time.Duration {
-	if wb := n.wb; !wb.barrierOpen || !wb.sizeSynced || wb.locksLost || c.fenced ||
+	if wb := n.wb; !wb.barrierOpen || !wb.sizeSynced || wb.oversized || wb.locksLost || c.fenced ||
 		n.writers > 0 && c.writesThrough(n) {
 		return 0
 	}
