@@ -61,7 +61,7 @@ func (c *Cluster) serveReadmit(ctx context.Context, n id.Node) (struct{}, error)
 	if !n.Valid() || !c.declaredDead(n) || c.Ping(ctx, n) == nil || ctx.Err() != nil {
 		return struct{}{}, ctx.Err()
 	}
-	heir := ics.Caller(ctx).Node
-	c.log.Warn("offering the leadership to a voter that reaches an essential node", "peer", n, "to", heir)
-	return struct{}{}, c.Yield(ctx, heir)
+	successor := ics.Caller(ctx).Node
+	c.log.Warn("offering the leadership to a voter that reaches an essential node", "peer", n, "to", successor)
+	return struct{}{}, c.Yield(ctx, successor)
 }
