@@ -72,8 +72,11 @@ func (r *commandRunner) awaitLockHolder(token [protocol.TokenSize]byte) {
 // reserveInherited reserves the locks in the request. keepLocks or abandon must follow.
 func (c *command) reserveInherited() *Failure {
 	r, runner := &c.locks, c.runner
-	if c.req.Locks == "" || r.ended != nil || json.Unmarshal([]byte(c.req.Locks), &r.initial) != nil {
+	if c.req.Locks == "" || r.ended != nil {
 		return nil
+	}
+	if err := json.Unmarshal([]byte(c.req.Locks), &r.initial); err != nil {
+		return protocol.Failf(errno.Invalid, runner.c.Node, "%s: decode the inherited locks: %v", c.req.Name(), err)
 	}
 	r.held, r.wanted, r.ended = map[callerLock]int{}, make(chan []callerLock, 1), make(chan struct{})
 	runner.mu.Lock()
