@@ -17,7 +17,7 @@ func TestMachinesUpgrade(t *testing.T) {
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Services: true, Unencrypted: true, Count: 2, Voters: 1})
 	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Memory = 1024 })
 	m.InitClusterInCFS()
-	second := m.NetbootNode(2)
+	second := m.NetbootNode(2, func(s *vm.Spec) { s.Memory = 768 }) // its copies of the binary are in memory
 	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
 	m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, "fuse.cfs")
@@ -35,7 +35,10 @@ func TestMachinesUpgrade(t *testing.T) {
 		m.Must(second, "mountpoint /sbin/ssi")
 		m.WaitOutput(m.First, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")
 		m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67: it has made a new initramfs
+		t.Log(m.Must(second, round.mark+"=$(($(stat -fc '%f*%S' /sbin/ssi))); df /sbin/ssi"))
 	}
+	// Processes may keep the binary that the node booted, but upgrades do not accumulate copies.
+	m.Must(second, "test $((one - two)) -lt $(($(stat -c %s /sbin/ssi) / 2))")
 	m.ExpectLine(second, "pgrep -ox cron", cron)
 	second.Type("ssi reboot")
 	second.Off()
