@@ -130,7 +130,9 @@ func (c *Client) renewLease() {
 		for _, n := range c.inodes {
 			if n.dir != nil || n.opens > 0 {
 				c.invalidateAttr(n)
-				c.invalidateWBAttr(n)
+			}
+			if n.wb != nil {
+				c.goLocked(func() { c.closeBarrier(n) })
 			}
 		}
 	}

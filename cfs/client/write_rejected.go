@@ -73,6 +73,7 @@ func (c *Client) purge(n *inode) {
 	defer c.unpinNode(n)
 	defer n.allowBypass()()
 	rejections := n.rejections
+	c.closeBarrier(n) // otherwise a read(2) would return zeros for a rejected growth
 	c.invalidatePages(n, 0, 0)
 	n.purged = max(n.purged, rejections)
 }

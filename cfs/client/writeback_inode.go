@@ -21,6 +21,8 @@ const (
 	inodeLockTimeout = 100 * time.Millisecond
 	// overtakeDelay is how long a revocation waits for a write(2) that it may overtake.
 	overtakeDelay = time.Second
+	// barrierClosedBit is set in the mode of a write-back inode by each answer that closes its I/O barrier.
+	barrierClosedBit = unix.S_IROTH
 )
 
 // writeBackInode is a file in the write-back mount.
@@ -150,6 +152,31 @@ func (c *Client) invalidateWBAttr(n *inode) {
 	if n.wb != nil {
 		_ = c.wbMount.conn.Invalidate(n.wb.id, false) // fails only when the mount is gone
 	}
+}
+
+// closeBarrier makes the next read(2) stop at the I/O barrier too. An invalidation does not, because a read needs only
+// the size, which the kernel owns (fuse_update_get_attr in fs/fuse/dir.c). The timeout must be replaced by an answer,
+// and the kernel discards answers that race with a write. closeBarrier takes no kernel lock, and releases Client.mu.
+func (c *Client) closeBarrier(n *inode) {
+	wb := n.wb
+	if wb == nil {
+		return
+	}
+	wb.barrierOpen = false
+	c.invalidateWBAttr(n) // the kernel discards the earlier answers that it has not applied yet
+	c.unlocked(func() {
+		c.poll(func() bool {
+			var cached unix.Statx_t
+			for _, how := range []int{unix.AT_STATX_FORCE_SYNC, unix.AT_STATX_DONT_SYNC} {
+				if unix.Statx(unix.AT_FDCWD, c.wbMount.path(wb), how, unix.STATX_MODE, &cached) != nil {
+					return true // the inode is gone
+				}
+			}
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return cached.Mode&barrierClosedBit != 0 || n.wb != wb || c.wbAttrTTL(n) > 0 // a call has reopened it
+		})
+	})
 }
 
 // stopWrites closes the I/O barrier and waits for any write(2) that has passed it. Such a write holds the inode lock

@@ -106,7 +106,7 @@ func (q *request) answerWBMount() unix.Errno {
 		if q.Op == fuse.Setattr && q.SetattrIn().Set&fuse.SetSize != 0 {
 			a.Size = q.SetattrIn().Size
 		}
-		q.Attr(&a, q.wbAttrTTL(n))
+		q.answerWBAttr(n, a)
 	case fuse.Open:
 		o := q.addOpen(n, q.Unique, q.OpenIn().Flags)
 		q.saveOpen(o)
@@ -148,9 +148,17 @@ func (q *request) passIOBarrier(n *inode) unix.Errno {
 	if n.writers > 0 {
 		q.writeBackLater(n)
 	}
-	a := q.wbAttr(n)
-	q.Attr(&a, q.wbAttrTTL(n))
+	q.answerWBAttr(n, q.wbAttr(n))
 	return 0
+}
+
+// answerWBAttr answers with the attributes of a write-back inode, which opens or closes its I/O barrier.
+func (q *request) answerWBAttr(n *inode, a fuse.Attr) {
+	ttl := q.wbAttrTTL(n)
+	if ttl <= 0 {
+		a.Mode |= barrierClosedBit
+	}
+	q.Attr(&a, ttl)
 }
 
 func (q *request) writeWB(n *inode) unix.Errno {
