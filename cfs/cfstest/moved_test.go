@@ -3,9 +3,13 @@ package cfstest_test
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"sync/atomic"
 	"testing"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
@@ -81,4 +85,37 @@ func wantDirectoryAt(t *testing.T, dir *os.File, path string) {
 		t.Errorf("%s: .. was inode %d, want %d", path, got.Ino, want.Ino)
 	}
 	wantContent(t, path+"/mount/file", "kept")
+}
+
+// A call fails with ESTALE if both of its attempts find a directory that has just been moved (decision 0059). That
+// must stay rare, and lose no directory.
+func TestRacingDirectoryMoves(t *testing.T) {
+	const workers, renames = 8, 500
+	c := Start(t, Options{})
+	shellOn(t, c, 1, "mkdir -p p/a p/b q/b r/c")
+	var group errgroup.Group
+	var stale atomic.Int32
+	for i := range workers {
+		path := func() string { return fmt.Sprintf("%s/%c/%c", c.Dir(1+i%2), 'p'+rand.IntN(3), 'a'+rand.IntN(3)) }
+		group.Go(func() error {
+			for j := range renames {
+				c.Alive()
+				flags := []uint{unix.RENAME_NOREPLACE, unix.RENAME_EXCHANGE}[j%2]
+				err := unix.Renameat2(unix.AT_FDCWD, path(), unix.AT_FDCWD, path(), flags)
+				if errors.Is(err, unix.ESTALE) {
+					stale.Add(1)
+				} else if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EEXIST) {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	testkit.Must(t, errors.Join(group.Wait(), allAgree(c)))
+	if dirs, err := filepath.Glob(c.Export + "/[pqr]/*"); len(dirs) != 4 {
+		t.Errorf("the directories are %q (%v), want four", dirs, err)
+	}
+	if t.Logf("%d of %d renames returned ESTALE", stale.Load(), workers*renames); stale.Load() > workers*renames/50 {
+		t.Error("want at most 2%")
+	}
 }

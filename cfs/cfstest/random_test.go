@@ -2,10 +2,12 @@ package cfstest_test
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
@@ -99,6 +101,7 @@ func storm(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between fun
 	// What a local file system says too when others work beside the caller.
 	usual := []unix.Errno{unix.ENOENT, unix.EEXIST, unix.ENOTDIR, unix.EISDIR, unix.ENOTEMPTY, unix.EINVAL, unix.ELOOP,
 		unix.EACCES, unix.EPERM, unix.EBADF, unix.EBUSY, unix.ENODATA, unix.ERANGE, unix.ENXIO, unix.EOPNOTSUPP}
+	var sawStale atomic.Bool // one ESTALE is allowed; see TestRacingDirectoryMoves
 	var workers errgroup.Group
 	for i := range 2 * c.Nodes() {
 		workers.Go(func() error {
@@ -108,6 +111,9 @@ func storm(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between fun
 					return err
 				}
 				d.judge = func(o outcome) error {
+					if errors.Is(o.err, unix.ESTALE) && !sawStale.Swap(true) {
+						return nil
+					}
 					if o.err != nil && !slices.Contains(usual, sys.Errno(o.err)) {
 						return o.err
 					}
