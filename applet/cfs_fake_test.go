@@ -10,6 +10,9 @@ import (
 
 func (d *fakeDaemon) handleCFS() {
 	handle(d, api.MethodCFSMove, func(p api.CFSMoveParams) (any, error) {
+		if p.Dir == "/srv/slow" {
+			return nil, errno.New(errno.Unknown, "", 0, "%s: the move %s", p.Dir, api.MoveContinues)
+		}
 		if p.Node == 3 && !p.Force {
 			return nil, errno.New(errno.Unavailable, "", 0, "%s: it is refused", p.Dir)
 		}

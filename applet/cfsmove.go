@@ -4,11 +4,19 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/retry"
 )
+
+// moveTimeout is how long `ssi cfs move` waits. The old server first writes all of its cached data to the disk.
+const moveTimeout = 10 * time.Minute
 
 func cfsMove(env *Env) *cobra.Command {
 	var force bool
@@ -40,7 +48,12 @@ latest writes are lost.`,
 				return err
 			}
 			order := api.CFSMoveParams{Dir: dir, Node: to, Force: force}
-			if _, err := Call[struct{}](cmd.Context(), env, api.MethodCFSMove, order); err != nil {
+			_, err = Call[struct{}](cmd.Context(), env, api.MethodCFSMove, order)
+			if errno.Is(err, errno.Unknown) && strings.Contains(err.Error(), api.MoveContinues) {
+				fmt.Fprintf(env.Stderr, "Still moving %s to node %d. Ctrl-C ends only the wait.\n", dir, to)
+				err = awaitMove(cmd.Context(), env, order)
+			}
+			if err != nil {
 				return err
 			}
 			fmt.Fprintf(env.Stdout, "Node %d serves %s.\n", to, dir)
@@ -50,6 +63,28 @@ latest writes are lost.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "take the disk from a server that is down and switched off")
 	return Manual(cmd, ExitPlain, "ssi-cfs(1)", "ssi-mounts(1)")
+}
+
+// awaitMove follows a move in the registry until it ends. It outlasts restarts of the node daemon and elections.
+func awaitMove(ctx context.Context, env *Env, order api.CFSMoveParams) error {
+	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
+	defer cancel()
+	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
+		var all []api.MountInfo
+		if readKey(ctx, env, api.KeyMounts, &all) != nil {
+			continue
+		}
+		i := slices.IndexFunc(all, func(m api.MountInfo) bool { return m.Dir == order.Dir && m.Kind == api.KindCFS })
+		if i < 0 {
+			return fmt.Errorf("%s: the disk was unmounted during the move", order.Dir)
+		}
+		if ended, err := all[i].MoveResult(order.Node); err != nil {
+			return fmt.Errorf("%s: %s", order.Dir, strings.ReplaceAll(err.Error(), "\n", "; "))
+		} else if ended {
+			return nil
+		}
+	}
+	return errno.New(errno.Unknown, "", 0, "%s: the move %s; see `ssi cfs status`", order.Dir, api.MoveContinues)
 }
 
 // completeMove offers the disks of CFS, and then the nodes.

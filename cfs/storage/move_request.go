@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -123,14 +122,11 @@ func (mr *moveRequester) await(ctx context.Context, p api.CFSMoveParams) error {
 	for {
 		_, written := mr.cluster.Revision().Get()
 		disk, err := readDisk(mr.cluster.Registry().Stale(), p.Dir)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case disk.Move.Step != "" && disk.Move.To == p.Node:
-		case disk.Node == p.Node && disk.Move.Error == "":
-			return nil
-		default:
-			return fmt.Errorf("the move failed and the disk stays with node %d: %s", disk.Node, disk.Move.Error)
+		}
+		if ended, err := disk.MoveResult(p.Node); ended {
+			return err
 		}
 		select {
 		case <-written:
@@ -138,7 +134,7 @@ func (mr *moveRequester) await(ctx context.Context, p api.CFSMoveParams) error {
 			return context.Cause(ctx)
 		case <-late.C:
 			return errno.New(errno.Unknown, "", 0,
-				"the move is waiting for node %d and continues in the background; see `ssi cfs status`", disk.Node)
+				"the move is waiting for node %d and %s; see `ssi cfs status`", disk.Node, api.MoveContinues)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"time"
 
 	"ssi/internal/id"
@@ -174,6 +175,20 @@ type DiskMove struct {
 	Stamp int32   `json:"stamp,omitempty"` // which the disk has, and no copy of it; 0: none
 	Error string  `json:"error,omitempty"` // why it has failed
 	Force bool    `json:"force,omitempty"` // the target may have a stale leg of a mirror
+}
+
+// MoveContinues is part of the error of MethodCFSMove if the move has begun, but takes longer than a call may.
+const MoveContinues = "continues in the background"
+
+// MoveResult reports whether a move of the disk to a node has ended, and its error if it has failed.
+func (m MountInfo) MoveResult(to id.Node) (ended bool, err error) {
+	switch {
+	case m.Move.Step != "" && m.Move.To == to:
+		return false, nil
+	case m.Node == to && m.Move.Error == "":
+		return true, nil
+	}
+	return true, fmt.Errorf("the move failed and the disk stays with node %d: %s", m.Node, m.Move.Error)
 }
 
 // Forces reports whether it is under way, with Force.
