@@ -138,13 +138,14 @@ func (n *nodeLink) write(conn net.Conn, over <-chan struct{}) {
 		case <-n.more:
 		}
 		n.mu.Lock()
-		b := n.queue
-		n.queue = nil
-		mine := n.conn == conn
-		n.mu.Unlock()
-		if !mine {
+		if n.conn != conn {
+			n.mu.Unlock()
+			poll.Wake(n.more) // the queue belongs to the next connection
 			return
 		}
+		b := n.queue
+		n.queue = nil
+		n.mu.Unlock()
 		_ = conn.SetWriteDeadline(time.Now().Add(controlTimeout))
 		if _, err := conn.Write(b); err != nil {
 			_ = conn.Close()
