@@ -81,12 +81,17 @@ func Coming() bool {
 }
 
 // ExportsOwnRoot reports whether this machine was started to export its own root by CFS.
-func ExportsOwnRoot(c config.Config) bool {
+func ExportsOwnRoot(c config.Config) bool { return bootKind(c) == config.RootCFS }
+
+// StoresRoot reports whether this machine was started with a [[storage]] table for the root.
+func StoresRoot(c config.Config) bool { return bootKind(c) == config.RootStored }
+
+func bootKind(c config.Config) string {
 	if kind, err := os.ReadFile(kindMark); err == nil {
-		return string(kind) == config.RootCFS
+		return string(kind)
 	}
 	kind, _ := configuredKind(c) // the node daemon has not run yet
-	return kind == config.RootCFS
+	return kind
 }
 
 // Modules returns the kernel modules needed to mount a kind of root. All other modules are loaded from that root.

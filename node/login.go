@@ -42,12 +42,13 @@ func LoginSpace() boot.Space {
 
 // beneath returns boot.Space.Beneath for this machine.
 func beneath(cfg config.Config) *boot.Beneath {
-	if !cfs.ExportsOwnRoot(cfg) {
-		return nil
-	}
 	served := func() bool {
 		_, err := cluster.ReadIdentity(cfg.StateDir)
 		return err == nil
+	}
+	// A root is copied to [[storage]] when the cluster is created. Later writes to the original would reach no node.
+	if copies := cfs.StoresRoot(cfg) && !served(); !copies && !cfs.ExportsOwnRoot(cfg) {
+		return nil
 	}
 	return &boot.Beneath{Served: served, Writable: cfs.BareDirs(cfg.StateDir), DaemonMounts: cfsd.Dir,
 		Mark: keeper.RunDir + "/unprotected"}

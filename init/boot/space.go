@@ -43,7 +43,7 @@ type Space struct {
 	Rooted func() bool
 	// Coming reports whether the root of this machine is about to be served by CFS: nobody is to log in beneath that.
 	Coming func() bool
-	// Beneath is set if this machine exports its own root by CFS.
+	// Beneath is set if this machine exports its own root by CFS, or may be about to copy it to a CFS disk.
 	Beneath *Beneath
 
 	limit time.Duration // instead of enterTime
