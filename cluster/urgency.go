@@ -50,8 +50,7 @@ func (u *urgency) run(ctx context.Context) {
 	defer func() { _ = r.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = w.Close() })()
 	runtime.LockOSThread() // never unlocked: the thread, with its priority, ends with this goroutine
-	if err := unix.SchedSetAttr(0,
-		&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}, 0); err != nil {
+	if err := sys.RealTime(0); err != nil {
 		u.log.Info("monitoring lease renewal without real-time priority", "op", "urgency", "err", err)
 	}
 	fds := []unix.PollFd{{Fd: int32(r.Fd()), Events: unix.POLLIN}}

@@ -4,7 +4,8 @@
 // be stopped by a signal, or wait for a CPU behind the programs that use the pages. The latter is certain when a
 // whole node resumes from a pause. An Alarm continues the daemon and briefly schedules it in real time.
 //
-// Run occupies one thread, and there are no locks. The priority is limited to boostTime for each expiry.
+// Run occupies one thread, and there are no locks. The priority is limited to boostTime for each expiry, plus one
+// round-robin time slice for each busy thread.
 //
 // The package must never pass the priority on to a new process.
 package expiry
@@ -23,13 +24,8 @@ import (
 	"ssi/internal/sys"
 )
 
-const (
-	// boostTime is how long the process stays in real time. New threads are included every rescanTime.
-	boostTime, rescanTime = 50 * time.Millisecond, time.Millisecond
-
-	// The thread of Run has the higher priority, so that it can always end a boost.
-	boostPriority, alarmPriority = 1, 2
-)
+// boostTime is how long the process stays in real time. New threads are included every rescanTime.
+const boostTime, rescanTime = 50 * time.Millisecond, time.Millisecond
 
 // Alarm is a timer for the end of a lease. A process has at most one, which lasts as long as the process.
 type Alarm struct {
@@ -69,7 +65,7 @@ func (a *Alarm) Run(ctx context.Context) error {
 	defer runtime.UnlockOSThread()
 	own := raised{}
 	defer own.restore()
-	if err := own.raise(unix.Gettid(), alarmPriority); err != nil {
+	if err := own.raise(unix.Gettid()); err != nil {
 		return fmt.Errorf("enter real-time scheduling: %w", err)
 	}
 	fds := []unix.PollFd{{Fd: int32(a.timer), Events: unix.POLLIN}, {Fd: int32(ended.Fd())}}
@@ -90,7 +86,7 @@ func boost() {
 	for end := sys.Boottime() + boostTime; sys.Boottime() < end; {
 		tids, _ := proc.Numbers("/proc/self/task") // the next round tries again
 		for _, tid := range tids {
-			_ = threads.raise(tid, boostPriority) // fails if the thread has exited
+			_ = threads.raise(tid) // fails if the thread has exited
 		}
 		_ = unix.Nanosleep(&pause, nil)
 	}
@@ -100,15 +96,14 @@ func boost() {
 type raised map[int]*unix.SchedAttr
 
 // raise schedules a thread in real time, unless it already is.
-func (r raised) raise(tid int, priority uint32) error {
+func (r raised) raise(tid int) error {
 	was, err := unix.SchedGetAttr(tid, 0)
 	if err != nil || was.Priority > 0 {
 		return err
 	}
 	was.Runtime = 0 // the kernel reports its default time slice, and would take it back as a custom one
 	r[tid] = was
-	return unix.SchedSetAttr(tid, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR,
-		Priority: priority, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+	return sys.RealTime(tid)
 }
 
 func (r raised) restore() {

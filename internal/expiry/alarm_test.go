@@ -51,7 +51,7 @@ func TestChildDoesNotInheritPriority(t *testing.T) {
 	needRealTime(t)
 	threads := raised{}
 	defer threads.restore()
-	testkit.Must(t, threads.raise(unix.Gettid(), boostPriority))
+	testkit.Must(t, threads.raise(unix.Gettid()))
 	out, err := exec.Command("sh", "-c", "chrt -p $$").Output()
 	if err != nil || !strings.Contains(string(out), "SCHED_OTHER") {
 		t.Errorf("the child reports %q, %v", out, err)

@@ -13,11 +13,19 @@ import (
 )
 
 const (
-	// hastenedNice and hastenedPriority are those of a process that Hasten hurries, and of no
-	// other: SCHED_RR at its lowest priority is for threads that are always in a hurry.
-	hastenedNice     = -20
-	hastenedPriority = 2
+	// hastenedNice is the nice value that Hasten sets if it does not use real time.
+	hastenedNice = -20
+	// realTimePriority is the priority of all real-time threads. It must be the same for all threads of a process: the
+	// Go runtime spins while it waits for another thread, which never gets the CPU if its priority is lower.
+	realTimePriority = 1
 )
+
+// RealTime schedules a thread, or with 0 the calling thread, in real time. New threads and processes do not inherit
+// this, and Hasten does not undo it.
+func RealTime(tid int) error {
+	return unix.SchedSetAttr(tid, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR,
+		Priority: realTimePriority, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+}
 
 // Ordinary calls f on a thread that is scheduled like that of an ordinary program, nice
 // value 0 and no real time (sched(7)), as what f creates is from its first moment on. f
@@ -50,8 +58,8 @@ func RunOrdinary(cmd *exec.Cmd) error {
 
 // Hasten gives this process the processor before all that is ordinary, or no more. It is
 // scheduled in real time (SCHED_RR) if realTime and the kernel permit, else by the highest nice
-// value of its threads and its session (autogroup, see sched(7)). Threads that were in real
-// time before stay as they are.
+// value of its threads and its session (autogroup, see sched(7)). It does not change threads
+// that were passed to RealTime. It can miss a thread that starts meanwhile, so callers repeat it.
 func Hasten(on, realTime bool) error {
 	list, err := os.ReadDir("/proc/self/task")
 	if err != nil {
@@ -82,12 +90,13 @@ func Hasten(on, realTime bool) error {
 
 func hasten(tid int, on, realTime bool) error {
 	was, err := unix.SchedGetAttr(tid, 0)
-	hastened := err == nil && (was.Priority == hastenedPriority || was.Nice == hastenedNice)
+	hastened := err == nil && (was.Nice == hastenedNice ||
+		was.Priority == realTimePriority && was.Flags&unix.SCHED_FLAG_RESET_ON_FORK == 0)
 	if err != nil || hastened == on || !hastened && was.Policy != unix.SCHED_NORMAL {
 		return err
 	}
 	if on && realTime {
-		real := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: hastenedPriority}
+		real := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: realTimePriority}
 		if unix.SchedSetAttr(tid, &real, 0) == nil {
 			return nil
 		}

@@ -34,6 +34,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/sys"
 )
 
 const (
@@ -153,8 +154,7 @@ func (w *Watcher) Strays() uint64 { return w.strays.Load() }
 func (w *Watcher) run() {
 	defer close(w.ended)
 	runtime.LockOSThread() // never unlocked: the thread, with its priority, ends here
-	prio := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}
-	if err := unix.SchedSetAttr(0, prio, 0); err != nil {
+	if err := sys.RealTime(0); err != nil {
 		w.log.Info("monitoring the PID range without real-time priority", "op", "window", "err", err)
 	}
 	for wait, failed := minPoll, false; w.sleep(wait); {
