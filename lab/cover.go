@@ -36,7 +36,7 @@ func startCoverage() error {
 // makeCoverDir creates coverDir, writable by all users.
 func makeCoverDir() {
 	if os.Mkdir(coverDir, 0o777) == nil {
-		_ = os.Chmod(coverDir, 0o777|os.ModeSticky)
+		_ = os.Chmod(coverDir, 0o777) // not sticky: each process replaces the metadata file
 	}
 }
 

@@ -76,6 +76,9 @@ func onnodeMain() {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "onnode:", err)
 	}
+	if st.Signal == 0 && testing.CoverMode() != "" {
+		unix.Exit(st.Number()) // os.Exit would complain on standard error if it cannot save coverage data
+	}
 	st.Exit()
 }
 
