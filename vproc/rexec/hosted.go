@@ -185,7 +185,8 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 	f, _ := h.p.Terminal() // fails only after a hangup
 	if modes, err := pty.Modes(f); err == nil {
 		s.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
-		s.tty.Inherited, s.tty.Changed = h.Migrated, *modes != s.tty.Original
+		hasRun := h.Migrated || at.Received > 0 // otherwise another process, such as a pager, has changed the modes
+		s.tty.Inherited, s.tty.Changed = h.Migrated, hasRun && *modes != s.tty.Original
 		s.confirmTTY(h.TTY.Files, true)
 	}
 }

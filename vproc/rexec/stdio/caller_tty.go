@@ -87,6 +87,9 @@ func (t *CallerTTY) SetModes(m *api.Term) {
 	now := *protocol.Termios(t.Original, m)
 	now.Lflag &^= unix.EXTPROC
 	now.Oflag = t.Original.Oflag
+	if !t.Changed && now == t.Original { // a new terminal reports its modes, which must not undo those of a pager
+		return
+	}
 	if t.foreground(t.File) { // in the background, this would stop the caller
 		t.Changed = now != t.Original
 		_ = pty.SetModes(t.File, &now)
