@@ -17,10 +17,12 @@ import (
 	"ssi/test/harness"
 )
 
-// plainSystemd starts Debian's own init in namespaces of a node, without ssi, runs a script there, and ends it.
+// plainSystemd starts Debian's own init in namespaces of a node, without ssi, runs a script there, and ends it. It
+// masks the NFS server, as ssi does on a node with a shared root.
 const plainSystemd = `unshare --pid --mount --cgroup --fork --kill-child sh -c '
 mount --make-rprivate / && umount -l /sys/fs/cgroup /proc && mount -t proc proc /proc && mount -t cgroup2 cgroup2 /sys/fs/cgroup &&
 rm -rf /run/systemd && for u in getty@ console-getty networking systemd-timesyncd systemd-machine-id-commit; do ln -sf /dev/null /etc/systemd/system/$u.service; done &&
+mkdir -p /run/systemd/system && for u in nfs-server nfs-kernel-server nfs-mountd nfsdcld; do ln -s /dev/null /run/systemd/system/$u.service; done &&
 exec env container=plain /lib/systemd/systemd --show-status=no' &
 for i in $(seq 600); do [ -S /run/systemd/private ] && break; sleep 0.1; done
 init=$(pgrep -of '^/lib/systemd/systemd --show')
