@@ -22,7 +22,7 @@ import (
 func TestMachinesCeph(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("SSI_TEST_CEPH") == "" {
-		t.Skip("skipped: it needs Ceph; `make test-ceph` installs that and runs it")
+		t.Skip("skipped: it needs Ceph; `make test-all AREA=ceph` installs that and runs it")
 	}
 	m := harness.StartSite(t, harness.Site{Root: "ceph:10.55.0.9:/", Count: 2, Voters: 1})
 	files := startCeph(t, m)

@@ -32,7 +32,7 @@ func buildModes(root string) error {
 func TestMachinesDLM(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("SSI_TEST_DLM") != "1" {
-		t.Skip("skipped: it needs a kernel of 100 MB; `make test-dlm` runs it")
+		t.Skip("skipped: it needs a kernel of 100 MB; `make test-all AREA=dlm` runs it")
 	}
 	t.Run("plain", func(t *testing.T) { usersOfDLM(t, false) })
 	t.Run("systemd", func(t *testing.T) { usersOfDLM(t, true) })

@@ -13,7 +13,7 @@ import (
 // driver, boots Debian's generic kernel from a first node that runs it, and is UP.
 func TestMachinesGeneric(t *testing.T) {
 	if os.Getenv("SSI_TEST_GENERIC") == "" {
-		t.Skip("skipped: it fetches and boots a kernel of 100 MB; `make test-generic` runs it")
+		t.Skip("skipped: it fetches and boots a kernel of 100 MB; `make test-all AREA=generic` runs it")
 	}
 	m := harness.StartSite(t, harness.Site{Kernel: vmtest.GenericKernel, Count: 2, Voters: 1})
 	m.Must(m.First, "ssi cluster init --name generic --node 1 --profile wan")

@@ -38,7 +38,7 @@ fill() { exec 3>$D/in; work insert; ask "select count(*) = 100 * $n from t;"; as
 until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l; onnode 2 sh -c ': >/srv/waits'; end; cmp want.o got.o`, "^2\nstatus 0\n$")
 
 	if !allMoves() {
-		t.Log("skipped: perf, nginx, a JVM and node; `make test-moves` installs them")
+		t.Log("skipped: perf, nginx, a JVM and node; `make test-all AREA=migrate` installs them")
 		return
 	}
 	c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')

@@ -102,7 +102,7 @@ for owner in sys.stdin:
 		}
 	}
 	if !allMoves() {
-		t.Log("skipped: make and nginx; `make test-moves` runs them")
+		t.Log("skipped: make and nginx; `make test-all AREA=migrate` runs them")
 		return
 	}
 	try("nginx", `echo 'daemon off; worker_processes 2; pid /srv/pid; events {} http { access_log /srv/log; server { listen 8080; root /srv; } }' >/srv/conf

@@ -35,7 +35,7 @@ exit $status`
 // and listeners must match those under Debian's own init.
 func TestPackages(t *testing.T) {
 	if os.Getenv("SSI_TEST_PACKAGES") == "" {
-		t.Skip("skipped: it takes ten minutes; `make test-packages` runs it")
+		t.Skip("skipped: it takes ten minutes; `make test-all AREA=packages` runs it")
 	}
 	groups := strings.ReplaceAll(groupsToTest(), " chrony", "") // a lab shares the host's clock
 	prepare := func(root string) {

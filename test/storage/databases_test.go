@@ -52,7 +52,7 @@ until ` + psql + `'create table log (n int)'; do sleep 1; done`,
 func TestDatabases(t *testing.T) {
 	kills, err := strconv.Atoi(os.Getenv("SSI_TEST_KILLS"))
 	if err != nil {
-		t.Skip("skipped: `make test-packages` kills 100 nodes, which takes half an hour")
+		t.Skip("skipped: `make test-all AREA=packages` kills 100 nodes, which takes half an hour")
 	}
 	c := harness.StartServices(t, 3, vmtest.Services, func(root string) {
 		testkit.Must(t, vmtest.Fetch(t.Context(), root, "redis-server postgresql"))
