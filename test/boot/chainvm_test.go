@@ -97,7 +97,7 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	m.WaitOutput(third, harness.SlowPoll+"ssi mounts", "in sync")
 	m.Must(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
 	step("the first is back")
-	m.WaitOutput(third, "ssi cfs move / 1", "Node 1 serves /.")
+	m.ExpectLine(third, "ssi cfs move / 1", "Node 1 serves /.")
 	works()
 	m.Must(third, "touch /run/enough")
 	m.WaitOutput(third, harness.SlowPoll+"cat /run/client", "status 0")
