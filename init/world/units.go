@@ -110,7 +110,8 @@ func prepareRun(exe, root string) error {
 	names := masked()
 	if root != RootOwn { // the kernel has one NFS server, and other nodes live on what that gives them
 		// systemd cannot load an unmasked alias of a masked unit, and the package could then not be removed.
-		names = append(names, "nfs-server.service", "nfs-kernel-server.service", "nfs-mountd.service", "nfsdcld.service")
+		names = append(names, "nfs-server.service", "nfs-kernel-server.service", "nfs-mountd.service",
+			"nfsdcld.service")
 	}
 	if root == RootTaken {
 		names = append(names, maskedFar()...)
