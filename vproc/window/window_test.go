@@ -88,6 +88,13 @@ func inside() int {
 	if pid, err = fork(); err != nil || pid >= int(end)-margin {
 		return fail("after the rewind:", pid, err)
 	}
+	if w.Strays() != 0 {
+		return fail("strays:", w.Strays())
+	}
+	inWindow := func() bool {
+		last, err := number(w.file)
+		return err == nil && id.PID(last).Home() == node
+	}
 	// Somebody sets pid_max below the window, as `sysctl --system` does.
 	const limit = "/proc/sys/kernel/pid_max"
 	for _, low := range []string{"65536", "32768"} {
@@ -95,7 +102,7 @@ func inside() int {
 			return fail(err)
 		}
 		for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-			if b, err := os.ReadFile(limit); err == nil && strings.TrimSpace(string(b)) == strconv.Itoa(pidMax) {
+			if b, err := os.ReadFile(limit); err == nil && strings.TrimSpace(string(b)) == strconv.Itoa(pidMax) && inWindow() {
 				break
 			}
 			if time.Now().After(end) {
@@ -106,14 +113,12 @@ func inside() int {
 			return fail("after pid_max was set to", low, "the next PID is", pid, err)
 		}
 	}
-	if w.Strays() != 0 {
-		return fail("strays:", w.Strays())
-	}
+	strays := w.Strays() // the runtime may have started a thread while pid_max was low
 	// Somebody leaves the window: it is seen and undone.
 	if err := os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte("1000"), 0); err != nil {
 		return fail(err)
 	}
-	for limit := time.Now().Add(10 * time.Second); w.Strays() == 0; time.Sleep(time.Millisecond) {
+	for limit := time.Now().Add(10 * time.Second); w.Strays() == strays || !inWindow(); time.Sleep(time.Millisecond) {
 		if time.Now().After(limit) {
 			return fail("the stray was not counted")
 		}
