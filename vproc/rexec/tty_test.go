@@ -36,6 +36,7 @@ func openTerminal(t *testing.T, m *machine, argv ...string) *terminal {
 	// setsid: the shell leads a session of its own inside of the PID namespace.
 	x.cmd = exec.Command("nsenter", append([]string{"-t", strconv.Itoa(m.cmd.Process.Pid), "-m", "-p", "--", "setsid", "-c", "-w"}, argv...)...)
 	x.cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "TERM=xterm", "HOME=/", "PS1=@$SSI_NODE> ", api.SocketEnv + "=" + m.socket(), "ONNODE=" + self(t) + " onnode 2", "INPUTRC=/dev/null"}
+	x.cmd.Env = append(x.cmd.Env, "GOCOVERDIR="+os.Getenv("GOCOVERDIR")) // without it, onnode warns under `make cover`
 	x.cmd.Stdin, x.cmd.Stdout, x.cmd.Stderr = slave, slave, slave
 	x.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	testkit.Must(t, x.cmd.Start())
