@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,6 +18,9 @@ import (
 // When a process migrates, its children become children of its surrogate or intermediate surrogate. On its new node,
 // placeholder processes called mirrors represent them (standin.Family). The surrogate on each child's home node
 // reports the child's state changes with KindChild.
+
+// abortTimeout is how long the exit of a child waits for the end of its aborted migration to this node.
+const abortTimeout = time.Minute
 
 // childStatus is the payload of KindChild. A negative PID means all children whose home is node -PID.
 type childStatus struct {
@@ -97,7 +101,24 @@ type childMirrors struct {
 }
 
 // apply repeats an event in the matching mirrors among a process's children.
+//
+// While a child migrates to this node, its frozen copy replaces the mirror. After an abort, the child can exit on the
+// source before that copy has become an intermediate surrogate. The exit must wait for this, or it would be lost.
 func (cm *childMirrors) apply(parent int32, ev childEvent) {
+	settled := func() bool { return !cm.intermediates.expects(ev.PID) }
+	wasSettled := settled()
+	cm.applyNow(parent, ev)
+	if exited := ev.Status.Exited() || ev.Status.Signaled(); !exited || wasSettled && settled() {
+		return
+	}
+	if !poll.Until(cm.ctx, abortTimeout, settled) {
+		cm.log.Warn("the aborted migration of a child has not ended; its parent may miss its exit",
+			"op", "migrate", "pid", ev.PID)
+	}
+	cm.applyNow(parent, ev)
+}
+
+func (cm *childMirrors) applyNow(parent int32, ev childEvent) {
 	mirrors := cm.c.Places.MirrorsOf(parent)
 	for _, pid := range proc.Children(parent) {
 		if !slices.Contains(mirrors, pid) && cm.intermediates.lookup(pid) != nil {

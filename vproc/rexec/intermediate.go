@@ -84,6 +84,13 @@ func (it *intermediateTable) expect(pid int32) (done func()) {
 	return func() { count(-1) }
 }
 
+// expects reports whether a process is migrating to this node.
+func (it *intermediateTable) expects(pid int32) bool {
+	it.mu.Lock()
+	defer it.mu.Unlock()
+	return it.expected[pid] > 0
+}
+
 // dependants returns the live children of a process, except those that only represent remote processes.
 func (it *intermediateTable) dependants(pid int32) []int32 {
 	return slices.DeleteFunc(proc.Children(pid), func(child int32) bool {
