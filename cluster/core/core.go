@@ -231,6 +231,9 @@ func (c *Core) clock(now time.Duration) {
 	if late, most := now-max(c.now, c.wakeAt), 2*c.t.Heartbeat; late > most {
 		c.campaignAt += late - most
 		c.leaderless += late - most
+		c.postponeExpiry(late-most, now)
+	} else if c.lead != nil && !c.leading() {
+		c.postponeExpiry(now-c.now, now)
 	}
 	c.now = now
 }

@@ -230,6 +230,16 @@ func (c *Core) expire() {
 	}
 }
 
+// postponeExpiry keeps a leader from counting a period in which it could not grant leases as the silence of other
+// nodes. A later expiry is always safe.
+func (c *Core) postponeExpiry(period, now time.Duration) {
+	if l := c.lead; l != nil {
+		for _, n := range c.View().Nodes {
+			l.renewed[n.Node] = min(max(l.renewed[n.Node], l.since)+period, now)
+		}
+	}
+}
+
 // takeInit makes this node init holder of its term.
 func (c *Core) takeInit() {
 	v := c.View()
