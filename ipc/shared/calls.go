@@ -98,13 +98,19 @@ func (s *Sockets) bind(ctx context.Context, c *gate.Call) {
 	s.poke()
 }
 
-// yieldsTo reports whether a caller could have the name if there were no proxy.
+// yieldsTo reports whether a caller may take the proxy's name, and with it the clients on this node. An abstract name
+// passes only to the server's own user, and a path to users who could remove the socket file.
 func (p *proxy) yieldsTo(c *gate.Call) bool {
-	if p.dir < 0 {
-		return true
-	}
 	who, ok := c.Caller()
-	return ok && sys.As(sys.Credentials{UID: who.FSUID, GID: who.FSGID, Groups: who.Groups}, func() error {
+	if p.dir < 0 {
+		return ok && who.EUID == p.Owner.GetUser()
+	}
+	var dir unix.Stat_t
+	if !ok || unix.Fstat(p.dir, &dir) != nil ||
+		dir.Mode&unix.S_ISVTX != 0 && !slices.Contains([]uint32{0, dir.Uid, p.Owner.GetUser()}, who.FSUID) {
+		return false
+	}
+	return sys.As(sys.Credentials{UID: who.FSUID, GID: who.FSGID, Groups: who.Groups}, func() error {
 		return unix.Faccessat2(p.dir, "", unix.W_OK|unix.X_OK, unix.AT_EACCESS|unix.AT_EMPTY_PATH)
 	}) == nil
 }

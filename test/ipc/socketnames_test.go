@@ -49,6 +49,8 @@ func abstractSockets(c *harness.Cluster) {
 	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 65534, 65534))")
 	client.says(`peer()`, "("+server.pid+", 0, 0)")
 
+	client.says(`serve("@bus")`, "EADDRINUSE") // another user
+
 	// The server restarts on another node, and its existing connection keeps working.
 	server.does(`s.close()`)
 	other.does(`s = serve("@bus", socket.SOCK_SEQPACKET)`)
@@ -121,6 +123,11 @@ func socketsInRun(c *harness.Cluster) {
 	client.comesTo(`os.path.exists("`+name+`")`, "False")
 	server.does(`s = serve(%q)`, name)
 	has(c, 3, name, api.SocketProxy)
+
+	// In a sticky directory, write permission does not let another user take the name.
+	server.does(`t = serve("/tmp/.s.PGSQL.2")`)
+	has(c, 2, "/tmp/.s.PGSQL.2", api.SocketProxy)
+	stranger.says(`serve("/tmp/.s.PGSQL.2")`, "EADDRINUSE")
 
 	// No proxy is created through a symbolic link, in another user's directory, or over a file.
 	c.Must(2, "sh", "-c", "ln -s /etc /tmp/.X11-unix; touch /run/docker.sock")
