@@ -124,6 +124,9 @@ func (q request) create(o owner) error {
 		}
 		name = q.Name
 	}
+	if q.Op != fuse.Mknod && !q.s.held.hasRoom(o.uid) { // before the name appears
+		return unix.ENFILE
+	}
 	file, a, err := q.s.tmpfs.create(q.Node, name, o)
 	if errors.Is(err, unix.EEXIST) {
 		return taken

@@ -8,14 +8,20 @@ import (
 	"os"
 	"sync"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/fuse"
 	"ssi/internal/keeper"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 )
 
 // keptFiles is the name of the shelf with PID 1.
 const keptFiles = "files of /dev/shm"
+
+// maxHeld is the maximum number of held files. It is well below the capacity of a keeper.Shelf.
+const maxHeld = 1 << 16
 
 // held is the files of this node that must stay: those that are open, on any node, and those without a name that the
 // kernel still knows, as it does while they are mapped.
@@ -25,6 +31,7 @@ type held struct {
 	adopted []uint64
 
 	mu      sync.Mutex
+	users   rate.Shares // counts files by file.owner
 	files   map[uint64]*file
 	lookups map[uint64]uint64 // by node: how often the kernel was told of it; as far as this role knows
 }
@@ -32,7 +39,8 @@ type held struct {
 type file struct {
 	*os.File
 	box     *keeper.Box
-	backing int32 // all opens of a file must pass through to the same; 0 unless it is a regular file
+	owner   uint32 // when it was first held
+	backing int32  // all opens of a file must pass through to the same; 0 unless it is a regular file
 	opens   int
 	others  map[context.Context]func() bool // the lives of the nodes that have it open, and who waits for their ends
 	pinned  bool                            // until the kernel forgets it
@@ -77,6 +85,9 @@ func (h *held) adopt(keep *keeper.Client, log *slog.Logger) (err error) {
 		}
 		f := &file{File: set[0], box: box, backing: n.Backing, pinned: h.conn.Knows(n.Node), adopted: true}
 		f.visited = true // possibly
+		a, _ := describe(int(f.Fd()), n.Node)
+		f.owner = a.GetUid()
+		h.users.Add(f.owner)
 		if h.files[n.Node] = f; f.pinned {
 			h.lookups[n.Node] = 1
 		}
@@ -104,6 +115,7 @@ func (h *held) hold(node uint64, open func() (*os.File, error), change func(*fil
 		}
 		if h.files[node] == nil {
 			h.files[node] = f
+			h.users.Add(f.owner)
 		} else {
 			h.drop(f)
 		}
@@ -113,6 +125,16 @@ func (h *held) hold(node uint64, open func() (*os.File, error), change func(*fil
 	return nil
 }
 
+// hasRoom reports whether another file of an owner may be held. Each takes three descriptors, and a quarter of the
+// daemon's descriptors is left to its other subsystems.
+func (h *held) hasRoom(owner uint32) bool {
+	var limit unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // cannot fail
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.users.Allows(owner, int(min(limit.Cur/4, maxHeld)))
+}
+
 func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
 	opened, err := open()
 	if err != nil {
@@ -120,7 +142,9 @@ func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
 	}
 	f := &file{File: opened}
 	a, err := describe(int(opened.Fd()), node)
-	if a.regular() {
+	if f.owner = a.GetUid(); !h.hasRoom(f.owner) {
+		err = unix.ENFILE
+	} else if a.regular() {
 		f.backing, err = h.conn.Back(opened)
 	}
 	if err != nil {
@@ -155,6 +179,7 @@ func (h *held) review(node uint64) {
 	if f != nil && f.opens == 0 && len(f.others) == 0 && !f.adopted && !f.locked &&
 		(!f.pinned || h.lookups[node] == 0) {
 		delete(h.files, node)
+		h.users.Remove(f.owner)
 		h.drop(f)
 	}
 }
