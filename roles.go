@@ -116,8 +116,16 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 func lasting(name, short string, run func() int) applet.Entry {
 	return role(name, short, nothing, func([]string) int {
 		_ = sys.CalmMonitor() // it works without
+		saveStacks(name)
 		return run()
 	})
+}
+
+// saveStacks keeps the goroutine stacks of a crash, if PID 1 has started this process.
+func saveStacks(daemon string) {
+	if os.Getenv(keeper.FDEnv) != "" {
+		_ = keeper.SaveStacks(daemon) // they still go to standard error
+	}
 }
 
 // runInit is the role init.
@@ -160,5 +168,6 @@ func runCFS() int {
 
 // runSpawn is the role spawn.
 func runSpawn(log *slog.Logger, stateDir string) int {
+	saveStacks("spawn")
 	return spawn.Run(log, vproc.PrepareUsers(log, stateDir))
 }

@@ -7,7 +7,7 @@
 // descriptors across restarts, and shuts the machine down.
 //
 // The cfs and iod daemons run only if the node daemon requests them. Each is restarted when its liveness pipe closes
-// (pulse.go), which may be long before it can be reaped.
+// (pulse.go), which may be long before it can be reaped. Any daemon is restarted when its heartbeats stop (hang.go).
 //
 // Anything that parses input or may hang runs in the boot subprocess. It uses the connection of the file descriptor
 // store (package keeper) to request what only PID 1 can do: execute the init of a new root (switchRoot), feed the

@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -65,6 +66,7 @@ type link struct {
 	stop     chan struct{}
 	paused   chan struct{}
 	wg       sync.WaitGroup
+	beats    atomic.Uint64 // heartbeats received
 }
 
 // newLink makes the connection and returns the role's end of it.
@@ -171,6 +173,8 @@ func (l *link) serve(b []byte, files []*os.File) error {
 			return l.answer(keeper.NotKept, nil)
 		}
 		return l.send(append(keeper.Answer(keeper.Done), name...), nil)
+	case op == keeper.OpHeartbeat:
+		l.beats.Add(1)
 	case op == keeper.OpDrop:
 		l.store.drop(arg)
 	case l.rights.may(op, arg):

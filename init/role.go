@@ -38,6 +38,7 @@ type role struct {
 	delay   time.Duration
 	due     time.Time // when to start it, if pid is 0
 
+	progress progress
 	status   unix.WaitStatus // of the last life
 	replaced bool            // this life was told to end, and the next one begins at once
 
@@ -84,7 +85,7 @@ func (r *role) start(exe string, more []string, now time.Time) (err error) {
 	if err != nil {
 		return err
 	}
-	r.pid, r.started = pid, now
+	r.pid, r.started, r.progress = pid, now, progress{}
 	// Protection from the out-of-memory killer is inherited from PID 1.
 	_ = os.WriteFile("/proc/"+strconv.Itoa(pid)+"/oom_score_adj", strconv.AppendInt(nil, int64(r.oomScore), 10), 0)
 	return nil

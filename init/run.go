@@ -82,6 +82,9 @@ type initd struct {
 	installed string // the path of the program
 	trial     trial
 	reexecDue bool
+
+	hangCheck time.Time // when checkHangs is due
+	hung      *string   // the content of keeper.HungFile; nil if unknown
 }
 
 // ByKernel reports whether the kernel started this program as process 1 of a
@@ -325,6 +328,7 @@ func (d *initd) step() {
 	if !d.late.IsZero() && time.Until(d.late) <= 0 {
 		d.startLate(time.Now())
 	}
+	d.checkHangs(time.Now())
 	d.judge(time.Now())
 	if d.reexecDue && d.starting == nil {
 		d.reexec()
@@ -333,7 +337,7 @@ func (d *initd) step() {
 	d.startRoles()
 	d.watchdog.ping(time.Now())
 	wait := d.watchdog.wait(time.Now())
-	for _, at := range []time.Time{d.late, d.trial.until} {
+	for _, at := range []time.Time{d.late, d.trial.until, d.hangCheck} {
 		if !at.IsZero() {
 			wait = min(wait, time.Until(at))
 		}

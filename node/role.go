@@ -63,6 +63,7 @@ func Run(version string) int {
 	}
 	defer func() { _ = keep.Close() }()
 	n.keep = keep
+	keep.StartHeartbeat()
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
 	err = cfgErr

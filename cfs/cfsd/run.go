@@ -87,6 +87,8 @@ func run(log *slog.Logger, stateDir string) error {
 		return err
 	}
 	defer func() { _ = d.keep.Close() }()
+	d.keep.StartHeartbeat()
+	d.keep.AddProbe(func(ctx context.Context) { _, _ = d.status(ctx, statusParams{}) }) // takes the central locks
 	if d.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}

@@ -79,6 +79,8 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	if err := keeper.Pulse(); err != nil {
 		return err
 	}
+	const files = 1 << 20                                                        // the kernel gives its init only 4096
+	_ = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}) // on failure fewer objects fit
 	retired := keeper.Retired()
 	signalled, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
@@ -187,6 +189,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 	if h.Keep, err = keeper.Open(log, nil); err != nil {
 		return nil, err
 	}
+	h.Keep.StartHeartbeat()
 	pipe, err := h.Keep.Take(keptCallsIn)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", keptCallsIn, err)
@@ -254,6 +257,7 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *group, parts []P
 	})
 	start("transport", func() error { return h.Transport.Serve(conns) })
 	wg.run("calls", func() { h.Calls.Serve(ctx) })
+	h.Keep.AddProbe(func(context.Context) { _, _ = h.Serves(), statusOf(parts) }) // takes the central locks
 	wg.run("reports", func() { report(ctx, parts) })
 	return nil
 }
@@ -285,15 +289,7 @@ func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
 // report tells the daemon how the parts are, until ctx ends. One that has nothing to say rests.
 func report(ctx context.Context, parts []Part) {
 	for told := (api.PartInfo{Does: "unknown"}); retry.Pause(ctx, reportTime) == nil; {
-		var does, wrong, todo []string
-		for _, p := range parts {
-			if p.Status != nil {
-				s := p.Status()
-				does, wrong, todo = add(does, s.Does), add(wrong, s.Wrong), add(todo, s.Todo)
-			}
-		}
-		now := api.PartInfo{Does: strings.Join(does, "; "), Wrong: strings.Join(wrong, "; "),
-			Todo: strings.Join(todo, "; ")}
+		now := statusOf(parts)
 		if now == (api.PartInfo{}) && told == now {
 			continue
 		}
@@ -303,6 +299,19 @@ func report(ctx context.Context, parts []Part) {
 		}
 		cancel()
 	}
+}
+
+// statusOf combines the status of all parts.
+func statusOf(parts []Part) api.PartInfo {
+	var does, wrong, todo []string
+	for _, p := range parts {
+		if p.Status != nil {
+			s := p.Status()
+			does, wrong, todo = add(does, s.Does), add(wrong, s.Wrong), add(todo, s.Todo)
+		}
+	}
+	return api.PartInfo{Does: strings.Join(does, "; "), Wrong: strings.Join(wrong, "; "),
+		Todo: strings.Join(todo, "; ")}
 }
 
 func add(texts []string, text string) []string {

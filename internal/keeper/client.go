@@ -1,6 +1,7 @@
 package keeper
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -32,8 +33,10 @@ type Client struct {
 	conn    *net.UnixConn
 	log     *slog.Logger
 	answers chan answer
-	done    chan struct{} // closed when the reader has ended
 	kept    chan struct{} // of capacity 1: another role left a file
+
+	connected context.Context // canceled when the reader has ended
+	heartbeat heartbeat
 
 	mu sync.Mutex // one request at a time
 }
@@ -87,27 +90,30 @@ func newClient(c net.Conn, log *slog.Logger, onExit func(proc.Exit)) (*Client, e
 		_ = c.Close()
 		return nil, fmt.Errorf("connection to PID 1: not a unix socket")
 	}
-	k := &Client{conn: conn, log: log, answers: make(chan answer, 1), done: make(chan struct{}),
+	connected, disconnect := context.WithCancel(context.Background())
+	k := &Client{conn: conn, log: log, answers: make(chan answer, 1), connected: connected,
 		kept: make(chan struct{}, 1)}
-	go k.read(onExit)
+	go func() {
+		defer disconnect()
+		k.read(onExit)
+	}()
 	return k, nil
 }
 
 // Close ends the connection and waits for its goroutine.
 func (c *Client) Close() error {
 	err := c.conn.Close()
-	<-c.done
+	<-c.Done()
 	return err
 }
 
 // Done is closed when the connection has ended.
-func (c *Client) Done() <-chan struct{} { return c.done }
+func (c *Client) Done() <-chan struct{} { return c.connected.Done() }
 
 // Kept tells the node role, after it was opened, that another role left a file.
 func (c *Client) Kept() <-chan struct{} { return c.kept }
 
 func (c *Client) read(onExit func(proc.Exit)) {
-	defer close(c.done)
 	buf := make([]byte, MaxPacket)
 	for {
 		n, files, err := Receive(c.conn, buf)
@@ -171,7 +177,7 @@ func (c *Client) request(op Op, arg string, rights []byte) (answer, error) {
 			return answer{}, err
 		}
 		return a, nil
-	case <-c.done:
+	case <-c.Done():
 		return answer{}, fmt.Errorf("keeper: %w", ErrLost)
 	case <-t.C:
 		_ = c.conn.Close() // a late answer would be taken for that of the next request

@@ -11,8 +11,8 @@
 // distribution's services run, root can also connect with Dial, because those services start the login helpers. In
 // the systemd namespace, "PID 1" means ssi's inner init (WorldPID).
 //
-// Client has one reader goroutine, which Close waits for. Client.mu is held for one request and its reply (at most
-// requestTime).
+// Client has one reader goroutine, which Close waits for. The heartbeat goroutine ends with the connection.
+// Client.mu is held for one request and its reply (at most requestTime).
 //
 // Limits: MaxFiles stored files, MaxName bytes per name, one request at a time. While the node daemon is down, PID 1
 // buffers the last MaxExits exit reports. PID 1 must never wait for a client.
@@ -55,7 +55,7 @@ const (
 	CFSPlan = "plan of cfs"
 	// GatePrefix and a number form the name of a listener of the seccomp supervisor.
 	GatePrefix = "gate."
-	// PulseFD is the heartbeat descriptor of the cfs and iod daemons; see Pulse.
+	// PulseFD tells PID 1 when the cfs or iod daemon is killed; see Pulse.
 	PulseFD = 4
 
 	// MaxFiles is the maximum number of stored files.
@@ -87,6 +87,8 @@ const (
 	OpCFS   Op = 'C' // keep the cfs daemon running from now on; sent by node
 	OpIOD   Op = 'I' // the same for iod
 	OpAnew  Op = 'A' // kill the node daemon, and restart it without waiting for its exit; sent by node
+
+	OpHeartbeat Op = 'H' // see Client.StartHeartbeat; sent by any daemon
 
 	OpTry    Op = 'Y' // see Client.Try; followed by milliseconds, 4 bytes; sent by node
 	OpReexec Op = 'X' // see Client.Reexec; sent by node

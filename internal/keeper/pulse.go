@@ -21,7 +21,7 @@ func Pulse() error {
 		})
 	}()
 	if err := errors.Join(<-done, unix.Close(PulseFD)); err != nil {
-		return fmt.Errorf("heartbeat for PID 1: %w", err)
+		return fmt.Errorf("exit notification for PID 1: %w", err)
 	}
 	return nil
 }

@@ -57,6 +57,7 @@ func Run(log *slog.Logger) int {
 		log.Error("mount daemon", "op", "keeper", "err", err)
 		return 1
 	}
+	keep.StartHeartbeat()
 	// A reader that waits in read(2) keeps its processor of the Go runtime, unless all of them are in use: then the
 	// runtime takes it away after 20 µs, again and again, and each request costs nearly twice the time.
 	runtime.GOMAXPROCS(runtime.NumCPU() + readers)

@@ -87,6 +87,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		return 1
 	}
 	defer func() { _ = keep.Close() }()
+	keep.StartHeartbeat()
 	nice, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
 	if err != nil {
 		nice = 20 // the system call returns 20-nice

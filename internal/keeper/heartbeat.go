@@ -1,0 +1,75 @@
+package keeper
+
+import (
+	"context"
+	"errors"
+	"os"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"ssi/internal/retry"
+)
+
+const (
+	// HeartbeatInterval is how often a daemon tells PID 1 that it makes progress.
+	HeartbeatInterval = 3 * time.Second
+	// HungFile is the name, in RunDir, of PID 1's list of the daemons whose heartbeats are overdue.
+	HungFile = "hung"
+	// StacksDir holds the goroutine stacks from each daemon's last crash or hang, under the daemon's name.
+	StacksDir = RunDir + "/stacks/"
+)
+
+// A Probe returns once a part of the daemon has shown that it is not stuck, or when ctx ends. It must not wait for
+// another daemon, another node or a user's process.
+type Probe func(ctx context.Context)
+
+// heartbeat is the state of Client.StartHeartbeat.
+type heartbeat struct {
+	mu     sync.Mutex
+	probes []Probe
+}
+
+// StartHeartbeat asks PID 1 to restart this daemon if it hangs. Heartbeats continue until the connection ends. Close
+// does not wait for a probe, because a deadlocked daemon must be able to exit.
+func (c *Client) StartHeartbeat() {
+	beat := func() { _, _ = c.ask(OpHeartbeat, "", nil) } // an older PID 1 refuses it until it is upgraded
+	beat()
+	go func() {
+		for retry.Pause(c.connected, HeartbeatInterval) == nil {
+			c.heartbeat.mu.Lock()
+			probes := c.heartbeat.probes
+			c.heartbeat.mu.Unlock()
+			for _, probe := range probes {
+				probe(c.connected)
+			}
+			beat()
+		}
+	}()
+}
+
+// AddProbe makes each later heartbeat wait for p. Without probes, a heartbeat shows only that goroutines run.
+func (c *Client) AddProbe(p Probe) {
+	c.heartbeat.mu.Lock()
+	defer c.heartbeat.mu.Unlock()
+	c.heartbeat.probes = append(c.heartbeat.probes, p)
+}
+
+// SaveStacks publishes the stacks that the daemon's predecessor left, and makes the runtime save those of this
+// process if it crashes. They also go to standard error, which on a machine is only the console.
+func SaveStacks(daemon string) error {
+	if err := os.MkdirAll(StacksDir, 0o700); err != nil {
+		return err
+	}
+	pending := StacksDir + "." + daemon
+	if info, err := os.Stat(pending); err == nil && info.Size() > 0 {
+		if err := os.Rename(pending, StacksDir+daemon); err != nil {
+			return err
+		}
+	}
+	f, err := os.Create(pending)
+	if err != nil {
+		return err
+	}
+	return errors.Join(debug.SetCrashOutput(f, debug.CrashOptions{}), f.Close())
+}
