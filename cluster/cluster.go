@@ -49,9 +49,8 @@ type Config struct {
 	// returns. It must be quick, and call nothing of the Cluster.
 	OnServing func(Serving)
 	// OnGone cleans up after a node that left the membership, once for each life of it. The dead node stays in
-	// KCLEANUP, and cannot join again, until that was done without an error on all others. A daemon that starts hears
-	// again of the ends in its log, also of nodes that are back: what all nodes share must not be cleaned up after
-	// those.
+	// KCLEANUP, and cannot join again, until that was done without an error on all others. A daemon that starts is
+	// told, once it serves, of the nodes that are dead then, and never of a node that has rejoined.
 	OnGone func(ctx context.Context, n id.Node, cause string) error
 	// Ready, if set, keeps the node in COMINGUP for as long as it returns false.
 	Ready func(context.Context) bool
@@ -95,7 +94,9 @@ type Cluster struct {
 	lease     *Published[time.Duration]
 	revision  *Published[uint64]
 
-	leaving atomic.Bool
+	leaving  atomic.Bool
+	current  *Published[bool]
+	diskBusy atomic.Bool // the loop is writing to the disk, or waiting for space
 
 	starting context.Context // see AwaitStart
 	started  context.CancelFunc
@@ -185,6 +186,7 @@ func New(cfg Config) (*Cluster, error) {
 		inc: inc, resumed: resumed, store: registry.NewStore(),
 		members:   newPublished(&member.View{}),
 		gone:      newDepartures(),
+		current:   newPublished(false),
 		status:    newPublished(core.Status{Node: ident.Node, Reason: "starting"}),
 		serving:   newPublished(Serving{Cause: "starting"}),
 		lease:     newPublished(time.Duration(0)),
@@ -248,6 +250,10 @@ func (c *Cluster) NodeLease() time.Duration { return c.timing.NodeLease }
 
 // Members is the membership as far as this node knows.
 func (c *Cluster) Members() *Published[*member.View] { return c.members }
+
+// Current becomes true when this daemon has caught up with the log. Until then, Members and the registry may show the
+// distant past, or nothing, and must not be acted on.
+func (c *Cluster) Current() *Published[bool] { return c.current }
 
 // Status is what the core says of this node.
 func (c *Cluster) Status() *Published[core.Status] { return c.status }

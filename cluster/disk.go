@@ -70,6 +70,8 @@ func (c *Cluster) createDisk(ctx context.Context, r *core.NewRaft) error {
 // cannot renew its lease. After any other failure nobody knows what the disk
 // holds, and the daemon must not go on.
 func (c *Cluster) patiently(ctx context.Context, what string, write func() error) error {
+	c.diskBusy.Store(true)
+	defer c.diskBusy.Store(false)
 	for tries := 0; ; tries++ {
 		err := write()
 		switch {

@@ -29,7 +29,8 @@ type life struct {
 // departure is a life that ended.
 type departure struct {
 	life
-	cause string
+	cause    string
+	repeated bool // the cleanup may be complete, so the node can rejoin at any time
 }
 
 // departures are those after which this daemon has not cleaned up yet, in order. There are at most as many as
@@ -70,7 +71,17 @@ func (c *Cluster) departed(before, after *member.View) (all []departure) {
 		case now.Incarnation != old.Incarnation:
 			cause = "it restarted"
 		}
-		all = append(all, departure{life{old.Node, old.Incarnation}, cause})
+		all = append(all, departure{life{old.Node, old.Incarnation}, cause, false})
+	}
+	return all
+}
+
+// alreadyDead returns the departures that a previous daemon may have missed.
+func (c *Cluster) alreadyDead(view *member.View) (all []departure) {
+	for _, n := range view.Nodes {
+		if !n.State.Alive() && n.State != member.NeverUp && n.Node != c.self {
+			all = append(all, departure{life{n.Node, n.Incarnation}, n.Cause, true})
+		}
 	}
 	return all
 }
@@ -82,7 +93,8 @@ func (c *Cluster) cleanUpHere(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		if c.cfg.OnGone != nil {
+		rejoined := queue[0].repeated && c.members.Load().Get(queue[0].node).State.Alive()
+		if c.cfg.OnGone != nil && !rejoined {
 			if err := c.cfg.OnGone(ctx, queue[0].node, queue[0].cause); err != nil {
 				c.log.Warn("clean up after a node; it stays in KCLEANUP until then", "node", queue[0].node, "err", err)
 				pause(ctx, retryPause)
@@ -103,6 +115,11 @@ func (c *Cluster) serveCleaned(ctx context.Context, r *clusterpb.CleanedRequest)
 func (c *Cluster) awaitCleaned(ctx context.Context, l life, since id.Epoch) error {
 	if _, err := c.members.Wait(ctx, func(v *member.View) bool { return v.Epoch >= since }); err != nil {
 		return err
+	}
+	if own := c.members.Load().Get(c.self); own.State.Alive() && own.Incarnation == c.inc { // else nothing is left
+		if _, err := c.current.Wait(ctx, func(is bool) bool { return is }); err != nil {
+			return err
+		}
 	}
 	if err := c.run(ctx, func() {}); err != nil { // the loop publishes the view first
 		return err

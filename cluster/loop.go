@@ -45,6 +45,20 @@ func (c *Cluster) run(ctx context.Context, f func()) error {
 	return nil
 }
 
+// Probe returns when the membership loop responds or is waiting for the disk, or when ctx ends. After the loop has
+// ended it only waits for ctx, so that a daemon that fails to exit counts as hung.
+func (c *Cluster) Probe(ctx context.Context) {
+	for !c.diskBusy.Load() {
+		select {
+		case c.calls <- func() {}:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(maxSleep):
+		}
+	}
+}
+
 // receive takes a message of a peer; it never waits.
 func (c *Cluster) receive(from id.Node, raw []byte) {
 	msg, err := core.Decode(raw)
@@ -143,6 +157,9 @@ func (c *Cluster) carryOut(ctx context.Context, out *core.Output) error {
 	if err := c.save(ctx, out); err != nil {
 		return err
 	}
+	if out.Status.Serving && !c.current.Load() { // subsystems read the membership as soon as the node serves
+		c.adopt(c.core.View())
+	}
 	c.fence.set(&out.Status)
 	c.urgency.until.Store(int64(out.Status.ServingUntil))
 	if out.Status.Incarnation == c.inc && out.Status.ServingUntil > c.lease.Load() {
@@ -213,9 +230,15 @@ func (c *Cluster) publish(out *core.Output) {
 					"cause", t.Cause)
 			}
 		}
-		c.gone.add(c.departed(before, view)...)
+		if c.current.Load() {
+			c.gone.add(c.departed(before, view)...)
+		}
 	} else if c.store.View().Revision() != c.revision.Load() {
 		c.publishRegistry()
+	}
+	if out.Status.Serving && !c.current.Load() { // it has applied a command of its own
+		c.gone.add(c.alreadyDead(c.core.View())...)
+		c.current.set(true)
 	}
 	if now := lasting(out.Status); !reflect.DeepEqual(now, lasting(c.status.Load())) {
 		c.status.set(out.Status)

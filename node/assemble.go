@@ -124,7 +124,8 @@ func (n *role) assemble() (a *assembly, err error) {
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
 	if os.Getenv(keeper.WorldEnv) != "" { // packages may install a firewall, and ssi owns the network
-		guard := &firewall.Guard{Self: c.Self(), Members: c.Members().Get, Tunnel: tunnel.Name}
+		guard := &firewall.Guard{Self: c.Self(), Members: c.Members().Get, Current: c.Current().Get,
+			Tunnel: tunnel.Name}
 		a.add(Part{Name: "firewall", Status: guard.Status, Run: func(ctx context.Context) error {
 			if boot.InMemory() { // the netfilter modules are in the shared root
 				select {
@@ -182,6 +183,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	}})
 	upgrades := a.addUpgrade(local)
 	a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who}, self, local)
+	a.add(Part{Name: "daemons", Status: daemonStatus})
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
 	a.add(Part{Name: "devices", Leave: a.flushDevices})
 	a.add(Part{Name: "local socket", Run: func(ctx context.Context) error { return serveLocal(ctx, local, n.local) }})

@@ -28,9 +28,6 @@ func (a *assembly) serveAndClose(ctx context.Context) error {
 		return err
 	case <-a.cluster.Ended():
 	}
-	if !a.hasCFS() {
-		return <-done
-	}
 	const limit = 2 * partsTimeout
 	select {
 	case err := <-done:
@@ -74,6 +71,7 @@ func (a *assembly) serve(ctx context.Context) error {
 		}
 		stop(context.Cause(ctx))
 	})
+	a.keep.AddProbe(a.cluster.Probe)
 	return a.cluster.Run(run, l)
 }
 

@@ -126,8 +126,8 @@ func (s *Services) Fence(cause string) {
 		"services", names, "err", err)
 }
 
-// Gone notes that a node that has left the cluster runs nothing any more. A daemon that starts hears of ends long ago,
-// too: where the node is back, others have noted that before, and what it runs now is not to be forgotten.
+// Gone notes that a node that has left the cluster runs nothing any more. If the node has rejoined meanwhile,
+// other nodes have noted that already.
 func (s *Services) Gone(ctx context.Context, n id.Node, _ string) error {
 	if s.Cluster.Members().Load().Get(s.Cluster.Self()).Info.Witness { // it writes nothing: the others do
 		return nil

@@ -108,6 +108,8 @@ const maxWait = time.Minute
 // out and returns; or returns when ctx ends. A node that an operator set to
 // GOINGDOWN powers off.
 func (o *Orders) Run(ctx context.Context) {
+	// The log may hold an order that was canceled later.
+	_, _ = o.Cluster.Current().Wait(ctx, func(is bool) bool { return is })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {

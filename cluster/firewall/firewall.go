@@ -45,6 +45,9 @@ type Guard struct {
 	// Members tells who they are, and when that changes.
 	Members func() (*member.View, <-chan struct{})
 	Tunnel  string // the interface that has nothing but nodes
+	// Current, if set, reports whether Members is up to date, and when that changes. Until then, the rules of a
+	// previous daemon stay.
+	Current func() (bool, <-chan struct{})
 
 	mu    sync.Mutex
 	wrong error
@@ -80,8 +83,12 @@ func (g *Guard) Run(ctx context.Context) {
 	})
 	var rules rules
 	for ; ctx.Err() == nil; _ = retry.Pause(ctx, calmTime) {
+		current, caughtUp := true, (<-chan struct{})(nil)
+		if g.Current != nil {
+			current, caughtUp = g.Current()
+		}
 		view, members := g.Members()
-		err := rules.keep(g.waysOf(view))
+		err := rules.keep(g.waysOf(view), current)
 		g.mu.Lock()
 		g.wrong = err
 		g.mu.Unlock()
@@ -89,6 +96,7 @@ func (g *Guard) Run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-changed:
 		case <-members:
+		case <-caughtUp:
 		case <-time.After(lookTime):
 		}
 	}

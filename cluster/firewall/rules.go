@@ -27,16 +27,19 @@ const (
 )
 
 // rules is what was last written to the table.
-type rules struct{ ways ways }
+type rules struct {
+	ways    ways
+	written bool // this daemon has written the table
+}
 
-// keep adds what is missing.
-func (r *rules) keep(w ways) (failed error) {
+// keep adds what is missing. Unless w is current, it does not replace a previous daemon's table.
+func (r *rules) keep(w ways, current bool) (failed error) {
 	var c nftables.Conn
 	chains, err := c.ListChains()
 	if err != nil {
 		return nil //nolint:nilerr // the kernel has no nf_tables
 	}
-	marked := reflect.DeepEqual(r.ways, w) &&
+	marked := (reflect.DeepEqual(r.ways, w) || !current && !r.written) &&
 		slices.ContainsFunc(chains, func(ch *nftables.Chain) bool { return ch.Table.Name == tableName })
 	for _, ch := range slices.DeleteFunc(chains, func(ch *nftables.Chain) bool { return !filters(ch) }) {
 		all, err := c.GetRules(ch.Table, ch)
@@ -47,7 +50,7 @@ func (r *rules) keep(w ways) (failed error) {
 			if err := writeTable(w); err != nil {
 				return fmt.Errorf("table %s: %w", tableName, err)
 			}
-			r.ways, marked = w, true
+			r.ways, r.written, marked = w, true, true
 		}
 		if err == nil && (len(all) == 0 || !ours(all[0])) {
 			err = accept(ch, all)
