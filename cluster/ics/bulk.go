@@ -76,6 +76,16 @@ func Hasten(s Stream) {
 	c.sock.Conn, c.sock.fast, d.yields = d, d, true
 }
 
+// SurviveOutages keeps a stream open while this node is fenced. It is for streams that cannot be resumed and that
+// need no lease. The stream still ends when a view shows that either node was declared dead.
+func SurviveOutages(s Stream) {
+	if c, ours := s.(*conn); ours {
+		c.t.mu.Lock()
+		defer c.t.mu.Unlock()
+		c.control, c.survives = true, true
+	}
+}
+
 // Abort ends a stream at once, and wakes who reads or writes it. The other side reads an error after what was sent,
 // unless CloseWrite has come before.
 func Abort(s Stream) {

@@ -38,6 +38,8 @@ type conn struct {
 	control bool        // exempt from fencing, or sees to that by itself
 	calls   *serverConn // of a connection that this node serves calls on
 
+	survives bool // see SurviveOutages; Transport.mu
+
 	incarnation atomic.Uint64 // of the peer, from its hello; 0: not known yet
 	cause       atomic.Pointer[error]
 	ended       func(cause error) // told of the end, with its cause or nil; Transport.mu

@@ -2,7 +2,9 @@ package ics
 
 import (
 	"context"
+	"math"
 	"net"
+	"syscall"
 	"time"
 
 	"ssi/internal/sys"
@@ -60,6 +62,20 @@ func tune(c net.Conn, proto string, lim Limits) {
 		}
 		return nil
 	})
+}
+
+// disableTimeout keeps TCP from giving up on a silent peer. TCP_USER_TIMEOUT overrides the limits on both
+// retransmissions and keepalive probes (tcp(7)); its maximum is 24 days.
+func (c *conn) disableTimeout() {
+	socket := c.raw
+	if d := c.direct.Load(); d != nil {
+		socket = d
+	}
+	if tcp, ok := socket.(syscall.Conn); ok {
+		_ = sys.Control(tcp, func(fd int) error { // fails if c is closed or local
+			return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, math.MaxInt32)
+		})
+	}
 }
 
 // setClass marks packets and orders them in this node's own queues; the

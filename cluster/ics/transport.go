@@ -172,6 +172,9 @@ func (t *Transport) SetServing(ok bool, why string) {
 	for _, c := range t.connsWhere(func(c *conn) bool { return c.calls != nil }) {
 		c.calls.fence(fenced)
 	}
+	for _, c := range t.connsWhere(func(c *conn) bool { return c.survives }) {
+		c.disableTimeout()
+	}
 	// A stream without a handler yet is caught in runBulk.
 	for _, c := range t.connsWhere(func(c *conn) bool { return c.inbound && c.ended != nil && !c.control }) {
 		c.abort(fenced)

@@ -57,6 +57,7 @@ type Host struct {
 	mu      sync.Mutex
 	plan    plan
 	fenced  time.Time     // since when; zero: it serves
+	resumed time.Time     // when it was last unfenced
 	joining bool          // the other members are not known yet
 	changed chan struct{} // closed by the next plan
 	lives   map[id.Node]*life
@@ -81,8 +82,8 @@ func (h *Host) follow(p plan) {
 		if h.fenced.IsZero() {
 			h.fenced = time.Now()
 		}
-	} else {
-		h.fenced = time.Time{}
+	} else if !h.fenced.IsZero() {
+		h.fenced, h.resumed = time.Time{}, time.Now()
 	}
 	h.joining = !p.Serving.OK && (h.joining || anew)
 	h.revocations.Store(&p.Revoked)

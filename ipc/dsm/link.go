@@ -77,8 +77,11 @@ func (l *link) run() {
 	s := l.s
 	defer context.AfterFunc(s.ctx, func() { l.end(nil) })()
 	for range retry.Until(l.ctx, time.Millisecond, 100*time.Millisecond) {
+		began := time.Now()
 		c, err := s.h.Open(l.ctx, l.node, streamName, wire.Append(nil, greeting{Session: l.ours}))
-		if err != nil && l.mustWait(err) {
+		if err != nil && s.h.FencedSince(began) { // l.ctx ends if either node turns out to have been declared dead
+			continue
+		} else if err != nil && l.mustWait(err) {
 			s.h.Log.Warn("a node that has pages of shared memory does not answer", "op", "dsm", "peer", l.node,
 				"err", err)
 			continue

@@ -125,7 +125,7 @@ func timeLimit(c *gate.Call) (until time.Time, e unix.Errno) {
 func (m *mirror) transfer(ctx context.Context, c *gate.Call, f *os.File, r *Request, until time.Time) (*Reply,
 	unix.Errno) {
 	r.Call = c.Seq
-	reply, e := m.ask(ctx, r)
+	reply, e := m.askFor(ctx, c, r)
 	if e != unix.EAGAIN || flagsOf(f)&unix.O_NONBLOCK != 0 {
 		return reply, e
 	}
@@ -148,7 +148,17 @@ func (m *mirror) transfer(ctx context.Context, c *gate.Call, f *os.File, r *Requ
 			return nil, unix.EINTR
 		}
 		r.Late = m.registered() != nil
-		if reply, e = m.ask(ctx, r); e != unix.EAGAIN {
+		if reply, e = m.askFor(ctx, c, r); e != unix.EAGAIN {
+			return reply, e
+		}
+	}
+}
+
+// askFor is like ask, but outlasts network outages for as long as c waits.
+func (m *mirror) askFor(ctx context.Context, c *gate.Call, r *Request) (*Reply, unix.Errno) {
+	outages := m.q.host.WatchOutages(m.home)
+	for {
+		if reply, e := m.ask(ctx, r); e != unix.EIO || !outages.Survived(ctx, c.Waits) {
 			return reply, e
 		}
 	}

@@ -59,6 +59,7 @@ type Link struct {
 
 func (r *Relay) newLink(n id.Node, c Call, s ics.Stream) *Link {
 	ics.Hasten(s)
+	ics.SurviveOutages(s)
 	l := &Link{relay: r, node: n, call: c, stream: s, frames: newFrames(s, &r.pool), done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l

@@ -64,7 +64,7 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		s.fail(ctx, c, err)
 		return
 	}
-	reply, err := s.ask(ctx, home, r)
+	reply, err := s.askFor(ctx, c, home, r)
 	if err == nil && !reply.GetDone() {
 		waiting, end, e := c.Wait(ctx, who.UID)
 		if e != 0 {
@@ -78,7 +78,7 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		if !c.Waits() { // it has ended before a flush could know of this call
 			return
 		}
-		if reply, err = s.await(ctx, waiting, home, r); reply.GetValue() == -int64(unix.EINVAL) {
+		if reply, err = s.await(ctx, waiting, c, home, r); reply.GetValue() == -int64(unix.EINVAL) {
 			reply.Value = -int64(unix.EIDRM) // between the two attempts
 		}
 	}
@@ -175,7 +175,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		}
 		r.read(c, at, 2*count)
 	}
-	reply, err := s.ask(ctx, home, r)
+	reply, err := s.askFor(ctx, c, home, r)
 	s.conclude(ctx, c, reply, err, at)
 }
 
@@ -209,8 +209,20 @@ func (s *Service) ask(ctx context.Context, home id.Node, r *Request) (reply *Rep
 	return reply, err
 }
 
+// askFor is like ask, but outlasts network outages for as long as c waits.
+func (s *Service) askFor(ctx context.Context, c *gate.Call, home id.Node, r *Request) (*Reply, error) {
+	outages := s.host.WatchOutages(home)
+	reply, err := s.ask(ctx, home, r)
+	for err != nil && outages.Survived(ctx, c.Waits) {
+		if err = s.host.Call(ctx, home, methodSettleLate, r.head(), reply); err == nil && !reply.GetDone() {
+			reply, err = s.ask(ctx, home, r)
+		}
+	}
+	return reply, err
+}
+
 // await has the home make a call that waits. If waiting ends before it is done, the error is the cause of that.
-func (s *Service) await(ctx, waiting context.Context, home id.Node, r *Request) (*Reply, error) {
+func (s *Service) await(ctx, waiting context.Context, c *gate.Call, home id.Node, r *Request) (*Reply, error) {
 	waiting, cancel := context.WithCancelCause(waiting)
 	defer cancel(nil)
 	life := s.host.Life(home)
@@ -229,7 +241,12 @@ func (s *Service) await(ctx, waiting context.Context, home id.Node, r *Request) 
 		case life.Err() != nil:
 			return nil, iod.ErrGone
 		}
-		if err := s.host.Call(ctx, home, methodSettle, r.head(), reply); err != nil || reply.GetDone() {
+		outages := s.host.WatchOutages(home)
+		err = s.host.Call(ctx, home, methodSettle, r.head(), reply)
+		for err != nil && outages.Survived(ctx, c.Waits) {
+			err = s.host.Call(ctx, home, methodSettleLate, r.head(), reply)
+		}
+		if err != nil || reply.GetDone() {
 			return reply, err
 		}
 	}

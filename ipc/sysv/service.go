@@ -72,6 +72,7 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	h.Transport.Handle(methodTry, ics.Unary(s.try))
 	h.Transport.HandleStream(methodWait, ics.Streaming(s.wait))
 	h.Transport.Handle(methodSettle, ics.Unary(s.settle))
+	h.Transport.Handle(methodSettleLate, ics.Unary(s.settle))
 	h.Transport.HandleStream(methodWatch, ics.Streaming(s.watched.watch))
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
 	h.Transport.Handle(methodOperating, ics.Unary(s.operating))
@@ -86,10 +87,16 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	return s, nil
 }
 
+// methodSettleLate is methodSettle after an outage of any length. Older versions lack it, because they discard results
+// during an outage and would execute the call twice.
+const methodSettleLate = methodSettle + "Late"
+
 // Run serves until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
 	for retry.Pause(ctx, sweepTime) == nil {
-		s.ledger.sweep(time.Now().Add(-keptTime))
+		if before := time.Now().Add(-keptTime); !s.host.FencedSince(before) { // see methodSettleLate
+			s.ledger.sweep(before)
+		}
 		s.watched.sweep()
 		s.last.sweep()
 		s.indexes.sweep()

@@ -78,5 +78,7 @@ func TestIPCPagesCutOff(t *testing.T) {
 	}
 	c.ExpectEqual("the home", c.Script(1, "/srv/shared "+i+" attach put 0 2 get 0"), "2")
 	c.Must(3, "sh", "-c", "echo >/run/reader.in")
+	c.WaitConsoleOutput(3, "cat /proc/$(pgrep -nx shared)/wchan", "handle_userfault")
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	c.ExpectEqual("the reader", c.WaitJob(3, "reader"), "1\nready\nSIGBUS")
 }
