@@ -75,6 +75,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	defer cancel()
 	background.Go(func() { migrations{s}.serveSignalRequests(ctx) })
 	background.Go(func() { s.programs.Run(ctx, s.updateLauncher) })
+	background.Go(func() { s.forwardLease(ctx) })
 	background.Go(func() { s.level.Run(ctx) })
 	background.Go(func() {
 		if err := usage.Limit(ctx); err != nil {

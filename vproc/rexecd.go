@@ -32,6 +32,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		return fail(err)
 	}
 	defer func() { _ = keep.Close() }()
+	keep.StartHeartbeat()
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
 	ident, ok := awaitIdentity(stateDir, keep.Done())
@@ -55,7 +56,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	defer maker.Close()
 	d, err = rexec.NewDaemon(rexec.DaemonConfig{
 		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, RunDir: keeper.RunDir, Log: log,
-		Context: contexts(log, keep), Retired: retired,
+		Context: contexts(log, keep), Retired: retired, Freezer: freezer(guests),
 		InView: func(f func() error) error { return procfs.InView(keep, f) },
 	})
 	if err != nil {
@@ -67,6 +68,14 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		return fail(err)
 	}
 	return 0
+}
+
+// freezer returns guests, or nil if this node has no cgroup for them.
+func freezer(guests *spawn.Guests) rexec.Freezer {
+	if os.Getenv(keeper.CgroupEnv) == "" {
+		return nil
+	}
+	return guests
 }
 
 // contexts returns the function for rexec.DaemonConfig.Context.

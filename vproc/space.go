@@ -100,9 +100,11 @@ func Open(c Config) (s *Space, err error) {
 	}
 	s.locations, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
 	own := new(daemons)
+	guests := spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv))
 	if s.rexec, err = rexec.NewServer(rexec.Config{
 		Node: self, Peers: opener{c.Cluster}, Drained: s.drained, Places: where, RunDir: keeper.RunDir,
-		Guests:       spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv)),
+		Guests: guests, Freezer: freezer(guests),
+		Incarnation:  fmt.Sprintln(c.Cluster.Identity().ID, self, c.Cluster.Incarnation()),
 		RestartSpawn: c.Keep.RestartSpawn, Log: c.Log, Fenced: "the node is starting",
 		View:  func() (*os.File, error) { return procfs.View(c.Keep) },
 		Lease: c.Cluster.NodeLease(), KeepsContext: c.KeepsContext,
@@ -200,10 +202,25 @@ func (s *Space) awaitServing(ctx context.Context) error {
 	return err
 }
 
-// Fence kills the processes that run here for other nodes, and refuses new ones.
-func (s *Space) Fence(cause string) { s.rexec.Fence(cause) }
+// Fence freezes the processes that run here for other nodes, and refuses new ones. If the node is leaving the
+// cluster, it kills them.
+func (s *Space) Fence(cause string) {
+	if s.cluster.Leaving() {
+		s.rexec.Fence(cause)
+	} else {
+		s.rexec.Suspend(cause)
+	}
+}
 
-// Unfence accepts processes from other nodes again.
+// forwardLease passes each renewal of the node's lease to rexecd, until ctx ends.
+func (s *Space) forwardLease(ctx context.Context) {
+	_, _ = s.cluster.Lease().Wait(ctx, func(until time.Duration) bool {
+		s.rexec.Renew(until)
+		return false
+	})
+}
+
+// Unfence thaws the processes of other nodes, and accepts new ones.
 func (s *Space) Unfence() { s.rexec.Unfence() }
 
 // NodeDown cleans up after a node whose processes have ended.

@@ -38,19 +38,27 @@ func (n Notes) path(pid int32) string { return filepath.Join(n.Dir, strconv.Itoa
 // Each calls f with every process that still lives, and drops the others. The pidfd is f's.
 func (n Notes) Each(f func(pid int32, pidfd *os.File, text string)) error {
 	pids, err := Numbers(n.Dir)
-	for _, number := range pids {
-		pid := int32(number)
-		note, _ := os.Readlink(n.path(pid))
-		end := strings.LastIndexByte(note, ' ') + 1
-		if fd, err := unix.PidfdOpen(number, 0); err == nil {
-			pidfd := os.NewFile(uintptr(fd), "pidfd")
-			if life, err := sys.Inode(fd); err == nil && strconv.FormatUint(life, 10) == note[end:] {
-				f(pid, pidfd, strings.TrimSpace(note[:end]))
-				continue
-			}
-			_ = pidfd.Close()
+	for _, pid := range pids {
+		if pidfd, text := n.Open(int32(pid)); pidfd != nil {
+			f(int32(pid), pidfd, text)
+		} else {
+			n.Drop(int32(pid))
 		}
-		n.Drop(pid)
 	}
 	return err
+}
+
+// Open returns a pidfd and the text of a noted process, or nil if that process no longer exists.
+func (n Notes) Open(pid int32) (pidfd *os.File, text string) {
+	note, _ := os.Readlink(n.path(pid))
+	end := strings.LastIndexByte(note, ' ') + 1
+	fd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil {
+		return nil, ""
+	}
+	if life, err := sys.Inode(fd); err != nil || strconv.FormatUint(life, 10) != note[end:] {
+		_ = unix.Close(fd)
+		return nil, ""
+	}
+	return os.NewFile(uintptr(fd), "pidfd"), strings.TrimSpace(note[:end])
 }

@@ -117,8 +117,8 @@ func TestPausedNodeIsFenced(t *testing.T) {
 	}
 }
 
-// TestOwnProgramsSurvive: a node that loses contact kills the commands of other nodes before it is declared dead, and
-// keeps those of its local users. The first command after it rejoins succeeds.
+// TestOwnProgramsSurvive: a node that loses contact freezes the commands of other nodes, and kills them if it was
+// declared dead. It keeps those of its local users. The first command after it rejoins succeeds.
 func TestOwnProgramsSurvive(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -133,7 +133,7 @@ func TestOwnProgramsSurvive(t *testing.T) {
 		testkit.Must(c.T, c.Cut(c.Context(), 3, n, false))
 	}
 	c.WaitState(1, 3, api.Down)
-	c.WaitProcesses(3, "sleep 7002", 0)
+	c.WaitFrozen(3, "sleep 7002")
 	if got := c.RunLogin(3, "", "echo", "here"); got.Stdout != "here\n" {
 		t.Errorf("a new command of its own user: %+v", got)
 	}
@@ -143,4 +143,5 @@ func TestOwnProgramsSurvive(t *testing.T) {
 		t.Errorf("the first command: %+v", got)
 	}
 	c.WaitProcesses(3, "sleep 7001", 1)
+	c.WaitProcesses(3, "sleep 7002", 0)
 }

@@ -212,3 +212,10 @@ func (c *Cluster) WaitStopped(n id.Node, line string, want bool) {
 		return out != "" && strings.HasPrefix(out, "T") == want
 	})
 }
+
+// WaitFrozen waits until the newest process with this command line on node n is in a frozen cgroup.
+func (c *Cluster) WaitFrozen(n id.Node, line string) {
+	c.T.Helper()
+	c.WaitConsoleOutput(n, fmt.Sprintf(`cgroup=$(sed -n 's/^0:://p' /proc/$(pgrep -nxf '%s')/cgroup)
+		cat $(findmnt -fnt cgroup2 -o TARGET)$cgroup/cgroup.events`, line), "frozen 1")
+}

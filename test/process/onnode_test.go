@@ -155,15 +155,17 @@ func TestOnNodeLost(t *testing.T) {
 		testkit.Must(c.T, c.Cut(c.Context(), 2, 1, false))
 		testkit.Must(c.T, c.Cut(c.Context(), 2, 3, false))
 	})
-	c.WaitProcesses(2, "sleep 4000", 0)
+	c.WaitFrozen(2, "sleep 4000")
 	testkit.Must(c.T, c.Heal(context.Background(), 0, 0))
+	c.WaitProcesses(2, "sleep 4000", 0)
 	c.WaitState(1, 2, api.Up)
 	c.WaitStatus(2, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
 	lose(c, "the node was crashed", func() { testkit.Must(c.T, c.Crash(c.Context(), 2)) })
 	c.WaitState(1, 2, api.Down)
 }
 
-// TestCallerFenced: when the caller's node loses contact, its remote commands end and the caller gets an error.
+// TestCallerFenced: when the caller's node is declared dead, its remote commands end. The caller gets an error once
+// its node learns of that.
 func TestCallerFenced(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -173,10 +175,11 @@ func TestCallerFenced(t *testing.T) {
 	for _, n := range []id.Node{1, 2} {
 		testkit.Must(c.T, c.Cut(c.Context(), 3, n, false))
 	}
+	c.WaitProcesses(1, "sleep 5000", 0)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	got := <-done
 	if got.Status != 255 || !strings.HasPrefix(got.Stderr, "onnode: ") {
 		t.Errorf("the caller's node lost contact: %+v", got)
 	}
 	harness.ExpectOneLine(t, "the caller's node lost contact", got.Stderr)
-	c.WaitProcesses(1, "sleep 5000", 0)
 }

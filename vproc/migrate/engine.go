@@ -7,6 +7,7 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -25,6 +26,8 @@ type EngineConfig struct {
 	Tasks  *sync.WaitGroup  // owns the goroutines that outlive a connection
 	Notify func(msg []byte) // sends a control message to the node daemon, without blocking
 
+	// OutageWithin is postcopy.Config.OutageWithin.
+	OutageWithin func(time.Duration) bool
 	// Context opens the mount namespace and root with a node's /dev; see rexec.DaemonConfig. It may be nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
 }

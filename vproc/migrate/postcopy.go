@@ -31,7 +31,7 @@ type pageService struct {
 func newPageService(eng *Engine) *pageService {
 	p := &pageService{rates: rates{to: map[id.Node]float64{}}, log: eng.log,
 		tasks: eng.c.Tasks, notify: eng.c.Notify, streams: map[id.Node]chan net.Conn{}}
-	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: eng.log})
+	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: eng.log, OutageWithin: eng.c.OutageWithin})
 	return p
 }
 

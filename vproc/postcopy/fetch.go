@@ -60,7 +60,7 @@ func (p *Pull) fetchAll() {
 		}
 		if p.answered || failing.IsZero() {
 			p.answered, failing = false, time.Now()
-		} else if time.Since(failing) > Patience {
+		} else if time.Since(failing) > Patience && !p.s.recentOutage() {
 			p.end(fmt.Errorf("no page received from node %d for %v: %w", p.From, Patience, err))
 		}
 	}

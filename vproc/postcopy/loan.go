@@ -59,7 +59,9 @@ func (l *Loan) Wait() error {
 		case <-l.ctx.Done():
 		case <-l.heard:
 		case <-time.After(Patience + silentTime):
-			l.end(fmt.Errorf("node %d has requested no page for %v", l.to, Patience))
+			if !l.s.recentOutage() {
+				l.end(fmt.Errorf("node %d has requested no page for %v", l.to, Patience))
+			}
 		}
 	}
 	if err := context.Cause(l.ctx); !errors.Is(err, errReturned) {

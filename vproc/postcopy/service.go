@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"time"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -14,6 +15,10 @@ import (
 
 // Config is what a Service works with.
 type Config struct {
+	// OutageWithin reports whether this node was out of contact with the cluster during the given period. Transfers
+	// do not time out in an outage, or soon after it. It may be nil.
+	OutageWithin func(time.Duration) bool
+
 	// Dial connects with Serve of another node.
 	Dial func(ctx context.Context, origin id.Node) (net.Conn, error)
 	Log  *slog.Logger
@@ -79,3 +84,5 @@ func (s *Service) InUse() bool {
 	defer s.mu.Unlock()
 	return len(s.loans)+len(s.pulls) > 0
 }
+
+func (s *Service) recentOutage() bool { return s.c.OutageWithin != nil && s.c.OutageWithin(Patience) }

@@ -35,7 +35,7 @@ func (c *caller) keepConnected(ctx context.Context, stream *resume.Stream) {
 
 // reconnect retries until the caller is connected. Any error is permanent.
 func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
-	began := time.Now()
+	reached := time.Now() // when the local node daemon last accepted a connection
 	for range retry.Until(ctx, reconnectMinDelay, reconnectMaxDelay) {
 		err := c.resume(ctx, stream)
 		var e *errno.Error
@@ -48,13 +48,16 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 			return protocol.Failf(errno.Unavailable, 0, "some input for %s was lost when the local node daemon exited",
 				c.opts.Argv[0])
 		case !errors.As(err, &e): // the connection broke again
-		case e.Op == api.OpConnect && time.Since(began) > noDaemonTimeout:
+		case e.Op == api.OpConnect && time.Since(reached) > noDaemonTimeout:
 			return c.connectionError(err)
-		case slices.Contains([]errno.Kind{errno.NotFound, errno.Fenced, errno.Invalid, errno.Permission}, e.Kind):
+		case e.Op == api.OpConnect:
+			continue
+		case slices.Contains([]errno.Kind{errno.NotFound, errno.Invalid, errno.Permission}, e.Kind):
 			return protocol.Failf(e.Kind, e.Node, "connection lost while %s ran on node %s: %s", c.opts.Argv[0],
 				c.nodeName(),
 				e.Text)
 		}
+		reached = time.Now()
 	}
 	return net.ErrClosed
 }

@@ -94,7 +94,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		return c.runner.spawnFailure(ctx, c.req.Name(), err)
 	}
 	c.p = newProcess(pid, pidfd)
-	c.p.guest = c.from != 0
+	c.p.guest, c.p.session = c.from != 0, c.runner.sessions.digest(c)
 	if c.identity.PID != 0 {
 		c.p.group = c.identity.Group
 		c.write(protocol.Frame(protocol.KindPlaced))

@@ -39,6 +39,7 @@ type DaemonConfig struct {
 	Node    id.Node
 	Spawn   Spawner // for users of this node
 	Guests  Guests  // for users of other nodes
+	Freezer Freezer // freezes their processes when the lease ends; if nil, they are killed
 	Places  Places  // nil: every command gets a PID of this node
 	RunDir  string  // default /run/ssi; running commands are recorded in RunDir/rexec
 	Log     *slog.Logger
@@ -88,7 +89,8 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 	d := &Daemon{daemonEnv: env, nodeLink: newNodeLink(), journals: &journalStore{}}
 	programs := &programStore{dir: filepath.Join(c.RunDir, "idle")}
 	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, records: notes, hangups: newHangups(),
-		running: map[int32]*process{}}
+		running: map[int32]*process{}, inherited: map[string]int32{}}
+	d.procs.lease = &guestLease{freezer: c.Freezer, log: c.Log, kill: d.procs.killGuests}
 	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs,
 		byToken: map[[protocol.TokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
 	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
@@ -104,7 +106,7 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 		terminals: stdio.NewTerminalTable(&env.mu), lockHolders: map[[protocol.TokenSize]byte]chan struct{}{}}
 	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
-		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send,
+		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send, OutageWithin: d.procs.lease.lapsedWithin,
 	})
 
 	d.procs.parentWaits = d.intermediates.parentWaits
@@ -120,6 +122,7 @@ func (d *Daemon) Close() {
 	d.migrations.Disconnect()
 	d.tasks.Wait()
 	d.migrations.Close()
+	d.procs.lease.stop(false)
 	d.procs.hangups.close()
 }
 
@@ -145,6 +148,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		d.log.Warn("cannot store caller journals; local users' commands will not survive a rexecd crash",
 			"op", "rexec", "err", err)
 	}
+	keep.AddProbe(func(context.Context) { d.callers.lookup(0) }) // takes the lock that all components share
 	d.tasks.Go(func() {
 		for {
 			select {
@@ -230,7 +234,21 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 		d.cancel()
 		return
 	}
-	d.nodeLink.serve(d.daemonEnv, conn, d.handleMessage, func() { d.Fence("the node daemon is not running") })
+	renews := false // the node daemon sends MsgRenew; an older one does not
+	d.nodeLink.serve(d.daemonEnv, conn, func(k byte, data []byte) {
+		switch {
+		case k == protocol.MsgRenew && len(data) == 8 && d.c.Freezer != nil:
+			renews = true
+			d.procs.lease.renew(time.Duration(binary.BigEndian.Uint64(data)))
+		case k == protocol.MsgServe && !renews:
+			d.procs.lease.stop(true)
+		}
+		d.handleMessage(k, data)
+	}, func() {
+		if !renews {
+			d.Fence("the node daemon is not running")
+		}
+	})
 }
 
 // handleMessage handles a control message from the node daemon.

@@ -87,9 +87,12 @@
 //
 // When the caller dies or its node leaves the cluster, the command's session gets SIGHUP and SIGCONT, and its process
 // group gets SIGKILL after hangupTime. Processes that left the session keep running. Each attached command is recorded
-// under RunDir/rexec by PID and pidfd inode, so that a restarted rexecd can hang up its predecessor's commands. Fence
-// kills all commands run for other nodes, including their descendants. rexecd does the same if the node daemon is
-// absent for the duration of a lease. Local users keep their processes and may start more.
+// under RunDir/rexec by PID and pidfd inode, so that a restarted rexecd can hang up its predecessor's commands.
+// A caller that reconnects too late learns of its loss only after the process has exited (endAbandoned).
+//
+// While the node has no lease, the commands of other nodes and their descendants are frozen (Server.Suspend,
+// guestLease). They are killed if the node leaves or was declared dead. Local users keep their processes and may start
+// more.
 //
 // # Goroutines
 //
@@ -118,6 +121,7 @@
 //   - command.announceMu is held from announcing a migration until announcing its end. It is acquired before
 //     command.wmu.
 //   - intermediate.mu is acquired before the lock of Places, which is acquired before handlers.mu.
+//   - guestLease.mu is acquired before handlers.mu.
 //   - journal.mu is acquired after handlers.mu.
 //
 // The locks in the first two items are never held while blocking, except for up to controlTimeout to notify the other

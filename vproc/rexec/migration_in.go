@@ -179,7 +179,7 @@ func (in *incoming) createIdle() (seize func() (*inject.Process, error), err err
 
 func (in *incoming) attach(pid int32, pidfd *os.File) {
 	in.p = newProcess(pid, pidfd)
-	in.p.guest, in.p.group = true, in.identity.Group
+	in.p.guest, in.p.group, in.p.session = true, in.identity.Group, in.runner.sessions.digest(in.command)
 	in.runner.procs.attach(in.p)
 }
 

@@ -17,12 +17,13 @@ const pidfdGroup = 1 << 2
 // process is the process of a command. Its pidfd identifies it and its process group even after it exits, so signals
 // cannot reach a reused PID.
 type process struct {
-	pid    int32
-	group  int32 // its process group at home, if it has its surrogate's PID; else 0
-	guest  bool  // it runs for a user of another node
-	pidfd  *os.File
-	used   usage.Usage          // valid once the exit is in events
-	events chan unix.WaitStatus // state changes; capacity maxEvents
+	pid     int32
+	group   int32  // its process group at home, if it has its surrogate's PID; else 0
+	guest   bool   // it runs for a user of another node
+	session string // see sessionDigest
+	pidfd   *os.File
+	used    usage.Usage          // valid once the exit is in events
+	events  chan unix.WaitStatus // state changes; capacity maxEvents
 }
 
 // maxEvents is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader

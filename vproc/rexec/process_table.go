@@ -2,7 +2,6 @@ package rexec
 
 import (
 	"errors"
-	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -26,11 +25,13 @@ type processTable struct {
 	hangups      *hangups
 	running      map[int32]*process // by PID
 	early        earlyExits
+	lease        *guestLease
+	inherited    map[string]int32 // the previous rexecd's processes by sessionDigest; constant after startup
 }
 
 // attach adds p to the table and records it for a restarted rexecd.
 func (pt *processTable) attach(p *process) {
-	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, "") })
+	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, p.session) })
 	if err != nil {
 		pt.log.Warn("cannot record a command; it will not be hung up if rexecd crashes",
 			"op", "rexec", "pid", p.pid, "err", err)
@@ -50,6 +51,8 @@ func (pt *processTable) attach(p *process) {
 	}
 	if fenced && p.guest { // the node was fenced after enter
 		pt.killGuests()
+	} else if p.guest { // its cgroup may be new
+		pt.lease.enforce()
 	}
 }
 
@@ -166,18 +169,6 @@ func (pt *processTable) represents(c *command) bool {
 		}
 	}
 	return true
-}
-
-// hangUpInherited hangs up the commands that a previous rexecd left behind.
-func (pt *processTable) hangUpInherited() {
-	err := pt.records.Each(func(pid int32, pidfd *os.File, _ string) {
-		pt.log.Info("hanging up a command left by the previous rexecd", "op", "rexec", "pid", pid)
-		pt.hangups.add(newProcess(pid, pidfd))
-		pt.records.Drop(pid)
-	})
-	if err != nil {
-		pt.log.Error("cannot list the commands left by the previous rexecd", "op", "rexec", "err", err)
-	}
 }
 
 // killGuests kills all processes that run for other nodes.

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"time"
@@ -29,6 +30,10 @@ type Config struct {
 	Peers  Opener
 	RunDir string // default /run/ssi; where rexecd listens
 	Guests Killer // kills the processes of other nodes' users
+	// Freezer freezes the same processes; see Suspend. It may be nil.
+	Freezer Freezer
+	// Incarnation changes when the node is declared dead. If it has changed, NewServer kills those processes.
+	Incarnation string
 	// Fenced, if not empty, is why commands are refused until Unfence. Early requests wait up to protocol.OpenTimeout
 	// for the first Unfence or Fence.
 	Fenced string
@@ -76,10 +81,15 @@ func NewServer(c Config) (*Server, error) {
 	}
 	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, pool: newStreamPool(),
 		watched: map[id.PID]bool{}}
+	expired, err := s.killExpired()
+	if err != nil {
+		s.cancel()
+		return nil, fmt.Errorf("check for commands of a previous incarnation: %w", err)
+	}
 	for _, pid := range c.Places.Surrogates() { // left by a previous node daemon
 		s.watchSurrogate(pid)
 	}
-	s.daemon = newControl(s)
+	s.daemon = newControl(s, expired)
 	s.Coordinator = migrate.NewCoordinator(s.ctx, migrate.CoordinatorConfig{
 		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
 		View: c.View, KeepsContext: c.KeepsContext,
@@ -122,9 +132,7 @@ func (s *Server) Forsaken(pid id.PID) bool {
 // cause until Unfence. It does not wait for the commands to exit. Local users' commands continue.
 func (s *Server) Fence(cause string) {
 	s.fence(cause)
-	if err := s.c.Guests.Kill(); err != nil { // works even if rexecd is hung
-		s.log.Error("cannot kill the commands of other nodes", "op", "cgroup.kill", "err", err)
-	}
+	s.killGuests()
 	s.daemon.fence(cause)
 	s.failAll(protocol.Failf(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
 		func(peer id.Node) bool { return peer != 0 })
@@ -132,6 +140,11 @@ func (s *Server) Fence(cause string) {
 
 // Unfence lets commands run again.
 func (s *Server) Unfence() {
+	if s.c.Freezer != nil {
+		if err := s.c.Freezer.Thaw(); err != nil {
+			s.log.Error("cannot thaw the commands of other nodes", "op", "cgroup.freeze", "err", err)
+		}
+	}
 	s.daemon.fence("")
 	s.unfence()
 }

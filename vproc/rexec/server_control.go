@@ -47,12 +47,16 @@ type control struct {
 	exits [][]byte // queued while disconnected
 	state []byte   // the last MsgFence or MsgServe
 
+	leaseEnd time.Duration
+	expired  bool               // rexecd must still be told that this node was declared dead
+	down     map[id.Node][]byte // the last MsgNodeDown for each node
+
 	tunnels map[id.Node]bool // tunnels that are open or opening
 }
 
-func newControl(s *Server) *control {
+func newControl(s *Server, expired bool) *control {
 	c := &control{s: s, path: filepath.Join(s.c.RunDir, socketName), queries: make(chan struct{}, maxQueries),
-		tunnels: map[id.Node]bool{}}
+		tunnels: map[id.Node]bool{}, expired: expired, down: map[id.Node][]byte{}}
 	c.wg.Go(c.run)
 	return c
 }
@@ -95,15 +99,7 @@ func (c *control) serve(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	c.mu.Lock()
 	c.conn = conn
-	c.send(protocol.Message(protocol.MsgLease,
-		binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
-	if c.state != nil {
-		c.send(c.state)
-	}
-	for _, b := range c.exits {
-		c.send(b)
-	}
-	c.exits = nil
+	c.sendState()
 	c.mu.Unlock()
 	in := resume.Reader{R: conn}
 	for !c.s.closing() {
@@ -116,6 +112,46 @@ func (c *control) serve(conn net.Conn) {
 	c.mu.Lock()
 	c.conn = nil
 	c.mu.Unlock()
+}
+
+// sendState tells rexecd what it may have missed while disconnected. c.mu must be held.
+func (c *control) sendState() {
+	if c.expired {
+		c.send(protocol.Message(protocol.MsgFence, []byte("it was declared dead")...))
+		c.expired = false
+		if err := c.s.saveIncarnation(); err != nil {
+			c.s.log.Error("cannot record the incarnation; a restart of the node daemon will kill remote commands",
+				"op", "rexec", "err", err)
+		}
+	}
+	c.sendLeaseEnd()
+	for node, b := range c.down {
+		if c.s.hasLeft(node) {
+			c.send(b)
+		}
+	}
+	c.send(protocol.Message(protocol.MsgLease,
+		binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
+	if c.state != nil {
+		c.send(c.state)
+	}
+	for _, b := range c.exits {
+		c.send(b)
+	}
+	c.exits = nil
+}
+
+// sendLeaseEnd sends MsgRenew. c.mu must be held.
+func (c *control) sendLeaseEnd() {
+	c.send(protocol.Message(protocol.MsgRenew, binary.BigEndian.AppendUint64(nil, uint64(c.leaseEnd))...))
+}
+
+func (c *control) renew(until time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.leaseEnd = until; c.conn != nil {
+		c.sendLeaseEnd()
+	}
 }
 
 // send writes a message, and closes the connection on failure. c.mu must be held.
@@ -165,8 +201,11 @@ func (c *control) fence(cause string) {
 }
 
 func (c *control) peerDown(node id.Node, cause string) {
-	c.notify(protocol.Message(protocol.MsgNodeDown,
-		append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...))
+	b := protocol.Message(protocol.MsgNodeDown, append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...)
+	c.mu.Lock()
+	c.down[node] = b
+	c.mu.Unlock()
+	c.notify(b)
 }
 
 // handleMessage handles a control message from rexecd.

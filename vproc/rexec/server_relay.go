@@ -39,6 +39,10 @@ type relay struct {
 	forwarder bool        // the caller is an output forwarder
 	answer    *time.Timer // closes a pooled stream that does not reply; nil for a new stream
 
+	// reconnecting is set until the command has answered a caller that reconnects. If the caller closes meanwhile, it
+	// may only have abandoned this attempt.
+	reconnecting atomic.Bool
+
 	closed       atomic.Bool // all outputs are closed
 	migrated     atomic.Bool // the command has left node
 	resultSent   atomic.Bool // the command's result was sent to the caller
@@ -52,6 +56,7 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	in *api.ExecRequest) error {
 	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again,
 		failState: newFailState()}
+	r.reconnecting.Store(in.Again)
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return f.Err
 	}
@@ -100,6 +105,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	}
 	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Heir,
 		failState: newFailState()}
+	r.reconnecting.Store(true)
 	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
 		s.c.Places.Back(pid)
@@ -112,6 +118,9 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 		}
 	}
 	if f := s.enter(ctx, r, s.peer(in.Node), &s.relays); f != nil {
+		if f.Err.Kind == errno.Fenced { // older callers would give up
+			f.Err.Kind = errno.Unavailable
+		}
 		return f.Err
 	}
 	defer s.leave(r, &s.relays)
@@ -248,7 +257,9 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	defer r.answered()
 	local, err := agree()
 	if err != nil {
-		r.sendClosed()
+		if !r.reconnecting.Load() {
+			r.sendClosed()
+		}
 		_ = r.remote.Close()
 		return err
 	}
@@ -309,6 +320,9 @@ func (r *relay) copyToCommand(local net.Conn) {
 	_ = r.remote.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
 	switch {
 	case r.resultSent.Load() || r.migrated.Load():
+	case r.reconnecting.Load() && !r.waker.exitsWithin(protocol.GraceTimeout):
+		_ = r.remote.Close()
+		return
 	case r.forwarder && !r.closed.Load() && r.waker.exitsWithin(protocol.GraceTimeout): // the next rexecd takes over
 		_ = r.remote.Close()
 		return
@@ -388,6 +402,8 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 				return
 			}
 			listening = false // copyToCommand reports the close; wait for the reply
+		} else if k == protocol.KindOpened {
+			r.reconnecting.Store(false)
 		}
 		if k == protocol.KindExit || k == protocol.KindError {
 			r.resultSent.Store(true)
@@ -398,12 +414,12 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 // disconnectCaller ends the caller's connection after the command's has ended. The caller reconnects if its command is
 // still running.
 func (r *relay) disconnectCaller(local net.Conn, err error) {
-	if r.resultSent.Load() || r.reusable {
+	if r.resultSent.Load() || r.reusable && (r.migrated.Load() || r.closed.Load()) {
 		// the caller closes when it has read the last frame
 		_ = local.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 		return
 	}
-	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() {
+	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() && !errors.Is(r.failure.Err, errSuspended) {
 		_ = local.SetWriteDeadline(time.Now().Add(protocol.CloseTimeout))
 		r.waker.beforeSend(protocol.KindError)
 		_, _ = local.Write(r.connectionError(err).Frame())

@@ -60,6 +60,16 @@ func (st *sessionTable) register(c *command) *resume.Stream {
 	return s
 }
 
+// digest returns the sessionDigest of a command, or "" if it cannot be resumed.
+func (st *sessionTable) digest(c *command) string {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if c.req.Session.Token == [protocol.TokenSize]byte{} {
+		return ""
+	}
+	return sessionDigest(c.req.Session.Token)
+}
+
 func (st *sessionTable) unbind(c *command) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -93,6 +103,9 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 		c.req.Session = r.Session
 	}
 	st.mu.Unlock()
+	if c == nil && !st.procs.endAbandoned(r.Session.Token) {
+		return protocol.Failf(errno.Unavailable, st.c.Node, "the command was killed but has not exited yet")
+	}
 	if !mine {
 		return protocol.Failf(errno.NotFound, st.c.Node, "the command no longer exists and its result is unknown")
 	}

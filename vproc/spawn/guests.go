@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -76,26 +75,15 @@ func (g *Guests) cgroup() (*os.File, error) {
 // Kill ends all guests, also those of an earlier daemon. It returns once the kernel was
 // told. With an error some may live.
 func (g *Guests) Kill() error {
-	if g.base == "" {
-		return errors.New("there is no cgroup for remote commands")
-	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.dir != nil {
 		_ = g.dir.Close()
 		g.dir = nil
 	}
-	list, err := os.ReadDir(g.base)
-	if err != nil {
-		return fmt.Errorf("cgroups for remote commands: %w", err)
-	}
-	var failed []error
-	for _, e := range list {
-		if strings.HasPrefix(e.Name(), guestsName) {
-			failed = append(failed, os.WriteFile(filepath.Join(g.base, e.Name(), "cgroup.kill"), []byte("1"), 0))
-		}
-	}
-	return errors.Join(failed...)
+	return g.eachCgroup(func(dir string) error {
+		return os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0)
+	})
 }
 
 // enterCgroup has this process, and what it creates, be in the cgroup of the guests whose

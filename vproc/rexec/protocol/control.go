@@ -40,6 +40,7 @@ const (
 	MsgCommitQuery             // to node: a migrate.CommitQuery
 	MsgOpenTunnel              // to node: open a packet tunnel to a node (2 bytes)
 	MsgOpenPages               // to node: open a page stream to a node (2 bytes)
+	MsgRenew                   // to rexecd: the end of the node's lease, or 0 (sys.Boottime, 8 bytes)
 )
 
 // Message encodes a control message.

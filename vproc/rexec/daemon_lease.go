@@ -1,0 +1,82 @@
+package rexec
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+
+	"ssi/internal/sys"
+)
+
+// guestLease keeps the processes of other nodes frozen while this node has no lease. The node daemon freezes them
+// too, so either daemon may hang.
+type guestLease struct {
+	freezer Freezer
+	log     *slog.Logger
+	kill    func() // called if the processes cannot be frozen
+
+	mu      sync.Mutex
+	timer   *time.Timer   // nil while no lease is enforced
+	until   time.Duration // a sys.Boottime
+	frozen  bool
+	resumed time.Time // when frozen was last cleared
+}
+
+// renew sets the end of the lease.
+func (l *guestLease) renew(until time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if until <= l.until {
+		return
+	}
+	left := until - sys.Boottime()
+	if l.until = until; l.timer == nil {
+		l.timer = time.AfterFunc(left, l.enforce)
+		l.frozen = true // perhaps, by a previous rexecd
+	} else {
+		l.timer.Reset(left)
+	}
+	if left > 0 {
+		l.thaw()
+	}
+}
+
+// enforce freezes the processes if the lease has expired.
+func (l *guestLease) enforce() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.timer == nil || sys.Boottime() < l.until {
+		return
+	}
+	l.frozen = true
+	if err := l.freezer.Freeze(); err != nil {
+		l.log.Error("cannot freeze the commands of other nodes; killing them", "op", "cgroup.freeze", "err", err)
+		l.kill()
+	}
+}
+
+// thaw resumes frozen processes. After an error, the next renewal tries again. l.mu must be held.
+func (l *guestLease) thaw() {
+	if l.frozen && l.freezer.Thaw() == nil {
+		l.frozen, l.resumed = false, time.Now()
+	}
+}
+
+// stop ends enforcement until the next renewal, and thaws the processes if asked to.
+func (l *guestLease) stop(thaw bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.timer != nil {
+		l.timer.Stop()
+	}
+	if l.timer, l.until = nil, 0; thaw {
+		l.thaw()
+	}
+}
+
+// lapsedWithin reports whether the node was without a lease at any time in the last d.
+func (l *guestLease) lapsedWithin(d time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.frozen || time.Since(l.resumed) < d
+}
