@@ -1,0 +1,58 @@
+package survival_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// TestReportedDead: a migrated process no longer runs when wait(2) reports its death. The job prints the status, and
+// then the number of such processes that have not exited.
+func TestReportedDead(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	for name, fault := range map[string]func(*harness.Cluster){
+		"rexecd killed": func(c *harness.Cluster) { c.KillDaemon(2, "rexecd") },
+		"home declared dead": func(c *harness.Cluster) {
+			isolate(c, 3)
+			c.WaitState(1, 3, api.Down)
+			testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
+			c.WaitSettled(3)
+		},
+	} {
+		c.Subtest(name, func(c *harness.Cluster) {
+			c.StartJob(3, "parent", `trap '' HUP; sleep 9001 & until grep -q sleep /proc/$!/comm; do :; done
+				migrate 2 $! >/dev/null; echo moved; wait $! 2>/dev/null || echo $?
+				onnode 2 localview pgrep -cxf 'sleep 9001' || true`)
+			c.WaitOutput(3, "cat /run/parent", "moved")
+			fault(c)
+			c.WaitJob(3, "parent")
+			c.ExpectEqual("the parent", c.Must(3, "tail", "-n3", "/run/parent"), "137\n0\nstatus 0\n")
+		})
+	}
+}
+
+// TestRejoinAfterLoss: a node that was declared dead on a lossy network always rejoins.
+func TestRejoinAfterLoss(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	for range harness.Rounds(1, 200) {
+		c.StartJob(2, "load", "onnode 3 sh -c 'while date >/srv/load; do sleep 0.1; done'")
+		isolate(c, 3)
+		c.WaitState(1, 3, api.Down)
+		rejoins := strings.Count(c.ConsoleLog(3), "joins again")
+		for _, n := range []id.Node{1, 2} {
+			testkit.Must(t, errors.Join(c.Heal(c.Context(), 3, n), c.Loss(c.Context(), 3, n, 0.4)))
+		}
+		testkit.Eventually(t, "node 3 learns that it was declared dead", func() bool {
+			return strings.Count(c.ConsoleLog(3), "joins again") > rejoins
+		})
+		testkit.Must(t, c.Heal(c.Context(), 0, 0))
+		c.WaitSettled(3)
+	}
+}

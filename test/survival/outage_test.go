@@ -1,0 +1,83 @@
+package survival_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// startConnections runs each kind of outage.py on node 2. finish checks that none saw an error, and that
+// no node was declared dead.
+func startConnections(c *harness.Cluster) (finish func()) {
+	kinds := []string{"command", "nested", "migrated", "tcp", "unix", "memory", "file", "sysv", "mqueue"}
+	c.Install("outage.py")
+	before := len(c.History(1))
+	for _, kind := range kinds {
+		c.StartJob(2, kind, "python3 /srv/outage.py "+kind)
+		c.WaitMatch(2, "cat /run/"+kind, "ready|status")
+	}
+	return func() {
+		c.Must(2, "touch", "/run/finish")
+		for _, kind := range kinds {
+			c.Subtest(kind, func(c *harness.Cluster) { c.ExpectEqual(kind, c.WaitJob(2, kind), "ready\nok") })
+		}
+		if news := c.History(1)[before:]; slices.ContainsFunc(news, func(t api.Transition) bool { return t.To == api.KCleanup }) {
+			c.T.Errorf("a node was declared dead: %+v", news)
+		}
+	}
+}
+
+func isolate(c *harness.Cluster, n id.Node) {
+	c.T.Helper()
+	testkit.Must(c.T, errors.Join(c.Cut(c.Context(), n, n%3+1, false), c.Cut(c.Context(), n, (n+1)%3+1, false)))
+}
+
+// TestOutage cuts all links, as a rebooting switch does.
+func TestOutage(t *testing.T) {
+	t.Parallel()
+	for _, length := range []time.Duration{2 * time.Second, 25 * time.Second, 70 * time.Second, 10 * time.Minute} {
+		t.Run(fmt.Sprintf("%.0fs", length.Seconds()), func(t *testing.T) {
+			if length != 25*time.Second {
+				testkit.Long(t, "more outage lengths")
+			}
+			c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
+			finish := startConnections(c)
+			isolate(c, 1)
+			isolate(c, 2)
+			testkit.Must(t, retry.Pause(t.Context(), length))
+			testkit.Must(t, c.Heal(c.Context(), 0, 0))
+			finish()
+			for n := 1; n <= 3; n++ {
+				if strings.Contains(c.ConsoleLog(n), hungMessage) {
+					t.Errorf("node %d restarted a daemon that was waiting for the network", n)
+				}
+			}
+		})
+	}
+}
+
+// TestRestartAfterCrashes: a restarted node daemon does not act on the node deaths in its log.
+func TestRestartAfterCrashes(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
+	for _, n := range []id.Node{2, 3} {
+		testkit.Must(t, c.Crash(c.Context(), n))
+		c.WaitState(1, n, api.Down)
+		testkit.Must(t, c.StartNode(c.Context(), n))
+		c.WaitSettled(3)
+	}
+	finish := startConnections(c)
+	for _, n := range []id.Node{3, 2} {
+		c.KillNodeDaemon(n)
+	}
+	finish()
+}

@@ -1,0 +1,150 @@
+"""Keeps one kind of connection between two nodes in use during a fault.
+
+Usage: outage.py KIND. It prints "ready", and "ok" once /run/finish exists and the connection still works.
+"""
+
+import ctypes
+import fcntl
+import mmap
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+
+
+def rounds() -> Iterator[int]:
+    """Counts until /run/finish exists, and once more."""
+    yield 0
+    print("ready", flush=True)
+    n = 1
+    while not os.path.exists("/run/finish"):
+        yield n
+        n += 1
+        time.sleep(0.1)
+    yield n
+
+
+def peer(*argv: str) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+
+
+def python(code: str) -> subprocess.Popen[bytes]:
+    return peer("onnode", "3", sys.executable, "-uc", code)
+
+
+def ask(p: subprocess.Popen[bytes], n: int) -> int:
+    assert p.stdin and p.stdout
+    p.stdin.write(b"%d\n" % n)
+    return int(p.stdout.readline())
+
+
+def echo(p: subprocess.Popen[bytes], before: Callable[[int], object] = int) -> None:
+    for n in rounds():
+        before(n)
+        assert ask(p, n) == n
+    p.communicate()
+    assert p.returncode == 0, p.returncode
+
+
+def echo_socket(c: socket.socket, p: subprocess.Popen[bytes]) -> None:
+    lines = c.makefile("rb")
+    for n in rounds():
+        c.sendall(b"%d\n" % n)
+        assert int(lines.readline()) == n
+    c.shutdown(socket.SHUT_WR)
+    assert p.wait() == 0
+
+
+def command() -> None:
+    echo(peer("onnode", "3", "cat"))
+
+
+def nested() -> None:
+    echo(peer("onnode", "3", "sh", "-c", "onnode 1 cat; exit $?"))
+
+
+def migrated() -> None:
+    p = peer("cat")
+    ask(p, 0)
+    subprocess.run(["migrate", "3", str(p.pid)], check=True, stdout=subprocess.DEVNULL)
+    echo(p)
+
+
+def tcp() -> None:
+    server = socket.create_server(("127.0.0.1", 0))
+    p = peer(sys.executable, "-c", f"""import socket
+c = socket.create_connection({server.getsockname()})
+while b := c.recv(99): c.sendall(b)""")
+    c, _ = server.accept()
+    subprocess.run(["migrate", "3", str(p.pid)], check=True, stdout=subprocess.DEVNULL)
+    echo_socket(c, p)
+
+
+def unix() -> None:
+    server = socket.create_server("\0outage", family=socket.AF_UNIX)
+    p = python("""import socket
+c = socket.socket(socket.AF_UNIX); c.connect("\\0outage")
+while b := c.recv(99): c.sendall(b)""")
+    echo_socket(server.accept()[0], p)
+
+
+def memory() -> None:
+    subprocess.run(["onnode", "1", "truncate", "-s", "4096", "/dev/shm/outage"], check=True)
+    page = memoryview(mmap.mmap(os.open("/dev/shm/outage", os.O_RDWR), 4096)).cast("i")
+    echo(python("""import mmap, os, sys
+page = memoryview(mmap.mmap(os.open("/dev/shm/outage", os.O_RDWR), 4096)).cast("i")
+for _ in sys.stdin: print(page[0])"""), lambda n: page.__setitem__(0, n))
+
+
+def file() -> None:
+    fd = os.open("/srv/outage", os.O_RDWR | os.O_CREAT)
+    fcntl.flock(fd, fcntl.LOCK_EX)
+    echo(python("""import fcntl, sys
+for _ in sys.stdin:
+    with open("/srv/outage") as f:
+        try: fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB); print("the lock was lost")
+        except BlockingIOError: print(f.read())"""), lambda n: (os.pwrite(fd, b"%9d" % n, 0), os.fsync(fd)))
+
+
+def call(name: str, *args: object) -> int:
+    result: int = getattr(ctypes.CDLL(None, use_errno=True), name)(*args)
+    assert result >= 0, (name, os.strerror(ctypes.get_errno()))
+    return result
+
+
+def on_node_1(expression: str) -> int:
+    code = f"import ctypes, os; libc = ctypes.CDLL(None); print({expression})"
+    return int(subprocess.check_output(["onnode", "1", sys.executable, "-c", code]))
+
+
+def queue(send: Callable[[bytes], object], receive: Callable[[], bytes]) -> None:
+    """One process sends during the fault, and another is blocked in receive."""
+    if not os.fork():
+        n = 0
+        while (got := receive()) != b"end":
+            assert int(got) == n, (got, n)
+            n += 1
+        os._exit(0)
+    for n in rounds():
+        send(b"%d" % n)
+    send(b"end")
+    assert os.wait()[1] == 0
+
+
+def sysv() -> None:
+    q, buf = on_node_1("libc.msgget(0, 0o600)"), ctypes.create_string_buffer(99)
+    queue(lambda b: call("msgsnd", q, b"\1" * 8 + b, len(b), 0),
+          lambda: ctypes.string_at(buf, 8 + call("msgrcv", q, buf, 90, 0, 0))[8:])
+
+
+def mqueue() -> None:
+    on_node_1("libc.mq_open(b'/outage', os.O_CREAT, 0o600, None)")
+    q, buf = call("mq_open", b"/outage", os.O_RDWR), ctypes.create_string_buffer(8192)
+    queue(lambda b: call("mq_send", q, b, len(b), 0),
+          lambda: ctypes.string_at(buf, call("mq_receive", q, buf, len(buf), None)))
+
+
+{f.__name__: f for f in (command, nested, migrated, tcp, unix, memory, file, sysv, mqueue)}[sys.argv[1]]()
+print("ok")
