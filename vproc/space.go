@@ -103,7 +103,7 @@ func Open(c Config) (s *Space, err error) {
 	guests := spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv))
 	if s.rexec, err = rexec.NewServer(rexec.Config{
 		Node: self, Peers: opener{c.Cluster}, Drained: s.drained, Places: where, RunDir: keeper.RunDir,
-		Guests: guests, Freezer: freezer(guests),
+		Guests: guests, Freezer: freezer(guests), MayRollBack: c.Keep.OlderInit,
 		Incarnation:  fmt.Sprintln(c.Cluster.Identity().ID, self, c.Cluster.Incarnation()),
 		RestartSpawn: c.Keep.RestartSpawn, Log: c.Log, Fenced: "the node is starting",
 		View:  func() (*os.File, error) { return procfs.View(c.Keep) },

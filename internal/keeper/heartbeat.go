@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ssi/internal/retry"
@@ -26,6 +27,8 @@ type Probe func(ctx context.Context)
 
 // heartbeat is the state of Client.StartHeartbeat.
 type heartbeat struct {
+	accepted atomic.Bool
+
 	mu     sync.Mutex
 	probes []Probe
 }
@@ -33,7 +36,11 @@ type heartbeat struct {
 // StartHeartbeat asks PID 1 to restart this daemon if it hangs. Heartbeats continue until the connection ends. Close
 // does not wait for a probe, because a deadlocked daemon must be able to exit.
 func (c *Client) StartHeartbeat() {
-	beat := func() { _, _ = c.ask(OpHeartbeat, "", nil) } // an older PID 1 refuses it until it is upgraded
+	beat := func() {
+		if _, err := c.ask(OpHeartbeat, "", nil); !errors.Is(err, ErrLost) {
+			c.heartbeat.accepted.Store(err == nil)
+		}
+	}
 	beat()
 	go func() {
 		for retry.Pause(c.connected, HeartbeatInterval) == nil {
@@ -47,6 +54,10 @@ func (c *Client) StartHeartbeat() {
 		}
 	}()
 }
+
+// OlderInit reports whether PID 1 refused the last heartbeat. It then runs release e6d5524d or earlier, and may roll
+// the daemons back to that release.
+func (c *Client) OlderInit() bool { return !c.heartbeat.accepted.Load() }
 
 // AddProbe makes each later heartbeat wait for p. Without probes, a heartbeat shows only that goroutines run.
 func (c *Client) AddProbe(p Probe) {

@@ -52,7 +52,8 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 			return c.connectionError(err)
 		case e.Op == api.OpConnect:
 			continue
-		case slices.Contains([]errno.Kind{errno.NotFound, errno.Invalid, errno.Permission}, e.Kind):
+		case slices.Contains([]errno.Kind{errno.NotFound, errno.Invalid, errno.Permission}, e.Kind),
+			e.Kind == errno.Fenced && !c.opened.Load(): // see relay.starting
 			return protocol.Failf(e.Kind, e.Node, "connection lost while %s ran on node %s: %s", c.opts.Argv[0],
 				c.nodeName(),
 				e.Text)
@@ -65,7 +66,9 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 // resume makes one attempt to reconnect.
 func (c *caller) resume(ctx context.Context, stream *resume.Stream) error {
 	// The request may never have arrived. If it did, its token prevents a second start.
-	method, params := api.ExecRun, any(c.request)
+	again := *c.request
+	again.Again = true
+	method, params := api.ExecRun, any(&again)
 	if c.opened.Load() {
 		method, params = api.ExecResume,
 			&api.ExecResumption{Node: c.opts.Node, Token: c.request.Token, Received: stream.Received(),

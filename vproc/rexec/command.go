@@ -277,11 +277,15 @@ func (c *command) watch() {
 	c.awaitOutputs()
 }
 
+// resultTimeout is how long a connected caller may take to read a command's result. It exceeds the longest lease,
+// because the connection seems intact during an outage until the lease ends.
+const resultTimeout = 20 * time.Second
+
 // awaitOutputs sends KindClosed when all outputs are closed.
 func (c *command) awaitOutputs() {
 	if c.await(c.io.OutputsClosed()) { // processes may hold a terminal until the caller closes
 		c.write(protocol.Frame(protocol.KindClosed))
-		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
+		_ = c.conn.SetReadDeadline(time.Now().Add(resultTimeout))
 	}
 }
 

@@ -122,7 +122,7 @@ func (d *Daemon) Close() {
 	d.migrations.Disconnect()
 	d.tasks.Wait()
 	d.migrations.Close()
-	d.procs.lease.stop(false)
+	d.procs.lease.stop()
 	d.procs.hangups.close()
 }
 
@@ -241,7 +241,9 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 			renews = true
 			d.procs.lease.renew(time.Duration(binary.BigEndian.Uint64(data)))
 		case k == protocol.MsgServe && !renews:
-			d.procs.lease.stop(true)
+			if d.procs.lease.stop() { // the node may have been declared dead
+				d.Fence("the lease expired during a downgrade")
+			}
 		}
 		d.handleMessage(k, data)
 	}, func() {

@@ -36,8 +36,8 @@ func (l *guestLease) renew(until time.Duration) {
 	} else {
 		l.timer.Reset(left)
 	}
-	if left > 0 {
-		l.thaw()
+	if left > 0 && l.frozen && l.freezer.Thaw() == nil { // after an error, the next renewal tries again
+		l.frozen, l.resumed = false, time.Now()
 	}
 }
 
@@ -55,23 +55,16 @@ func (l *guestLease) enforce() {
 	}
 }
 
-// thaw resumes frozen processes. After an error, the next renewal tries again. l.mu must be held.
-func (l *guestLease) thaw() {
-	if l.frozen && l.freezer.Thaw() == nil {
-		l.frozen, l.resumed = false, time.Now()
-	}
-}
-
-// stop ends enforcement until the next renewal, and thaws the processes if asked to.
-func (l *guestLease) stop(thaw bool) {
+// stop ends enforcement until the next renewal, and reports whether the processes were left frozen.
+func (l *guestLease) stop() (frozen bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.timer != nil {
 		l.timer.Stop()
 	}
-	if l.timer, l.until = nil, 0; thaw {
-		l.thaw()
-	}
+	frozen = l.frozen
+	l.timer, l.until, l.frozen = nil, 0, false
+	return frozen
 }
 
 // lapsedWithin reports whether the node was without a lease at any time in the last d.

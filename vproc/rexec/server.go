@@ -32,6 +32,8 @@ type Config struct {
 	Guests Killer // kills the processes of other nodes' users
 	// Freezer freezes the same processes; see Suspend. It may be nil.
 	Freezer Freezer
+	// MayRollBack, if set, reports whether a release that cannot thaw processes may replace this daemon.
+	MayRollBack func() bool
 	// Incarnation changes when the node is declared dead. If it has changed, NewServer kills those processes.
 	Incarnation string
 	// Fenced, if not empty, is why commands are refused until Unfence. Early requests wait up to protocol.OpenTimeout

@@ -143,7 +143,9 @@ func (c *control) sendState() {
 
 // sendLeaseEnd sends MsgRenew. c.mu must be held.
 func (c *control) sendLeaseEnd() {
-	c.send(protocol.Message(protocol.MsgRenew, binary.BigEndian.AppendUint64(nil, uint64(c.leaseEnd))...))
+	if c.s.mayFreeze() {
+		c.send(protocol.Message(protocol.MsgRenew, binary.BigEndian.AppendUint64(nil, uint64(c.leaseEnd))...))
+	}
 }
 
 func (c *control) renew(until time.Duration) {

@@ -42,6 +42,9 @@ type relay struct {
 	// reconnecting is set until the command has answered a caller that reconnects. If the caller closes meanwhile, it
 	// may only have abandoned this attempt.
 	reconnecting atomic.Bool
+	// starting is set until a new command has answered. Its caller must not repeat the request after an outage,
+	// because the other node may have run and forgotten it. It is owned by copyToCaller.
+	starting bool
 
 	closed       atomic.Bool // all outputs are closed
 	migrated     atomic.Bool // the command has left node
@@ -54,7 +57,7 @@ type relay struct {
 // relay runs req on a node for the caller of call.
 func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *protocol.Request,
 	in *api.ExecRequest) error {
-	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again,
+	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, starting: true,
 		failState: newFailState()}
 	r.reconnecting.Store(in.Again)
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
@@ -404,6 +407,7 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 			listening = false // copyToCommand reports the close; wait for the reply
 		} else if k == protocol.KindOpened {
 			r.reconnecting.Store(false)
+			r.starting = false
 		}
 		if k == protocol.KindExit || k == protocol.KindError {
 			r.resultSent.Store(true)
@@ -419,7 +423,8 @@ func (r *relay) disconnectCaller(local net.Conn, err error) {
 		_ = local.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 		return
 	}
-	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() && !errors.Is(r.failure.Err, errSuspended) {
+	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() &&
+		(r.starting || !errors.Is(r.failure.Err, errSuspended)) {
 		_ = local.SetWriteDeadline(time.Now().Add(protocol.CloseTimeout))
 		r.waker.beforeSend(protocol.KindError)
 		_, _ = local.Write(r.connectionError(err).Frame())

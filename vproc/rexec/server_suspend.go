@@ -26,7 +26,7 @@ var errSuspended = errors.New("lost contact with the cluster")
 // on both sides wait and reconnect. If the commands cannot be frozen, Suspend kills them like Fence.
 func (s *Server) Suspend(cause string) {
 	s.fence(cause)
-	if s.c.Freezer == nil {
+	if !s.mayFreeze() {
 		s.Fence(cause)
 		return
 	}
@@ -38,6 +38,10 @@ func (s *Server) Suspend(cause string) {
 	// The other nodes may close their ends unheard, and TCP would take long to notice.
 	s.failAll(protocol.Failf(errno.Unavailable, s.c.Node, "%w: %s", errSuspended, cause),
 		func(peer id.Node) bool { return peer != 0 })
+}
+
+func (s *Server) mayFreeze() bool {
+	return s.c.Freezer != nil && (s.c.MayRollBack == nil || !s.c.MayRollBack())
 }
 
 // Renew passes the end of the node's lease, a sys.Boottime, to rexecd. rexecd freezes the commands of other nodes at
@@ -58,7 +62,7 @@ func (s *Server) killExpired() (bool, error) {
 	switch {
 	case s.c.Incarnation == "" || string(saved) == s.c.Incarnation:
 		return false, nil
-	case errors.Is(err, fs.ErrNotExist):
+	case errors.Is(err, fs.ErrNotExist), !s.mayFreeze(): // an older release does not update the file
 		return false, s.saveIncarnation()
 	case err != nil:
 		return false, err
