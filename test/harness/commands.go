@@ -82,7 +82,8 @@ func (c *Cluster) RunCommand(n id.Node, console bool, stdin string, args ...stri
 	status, err := c.Run(c.Context(), n,
 		lab.Cmd{Args: args, Stdin: in, Stdout: out, Stderr: errs, Dir: "/", Console: console})
 	if err != nil {
-		c.T.Fatalf("node %d: %s: %v", n, strings.Join(args, " "), err)
+		c.T.Fatalf("node %d: %s: %v\nstdout %.4000q\nstderr %.4000q", n, strings.Join(args, " "), err,
+			ReadFile(c.T, out), ReadFile(c.T, errs))
 	}
 	return Result{ReadFile(c.T, out), ReadFile(c.T, errs), status}
 }
