@@ -60,6 +60,10 @@ type caller struct {
 	deferred  *event        // an event already taken from events, to be handled next
 	abandoned atomic.Bool   // the caller was killed or rexecd is exiting, so others may use the streams
 	stopped   int           // number of stops that the caller caused itself and must not mirror
+
+	// A surrogate's SIGCONT from a user is queued with its other signals, to keep its order with SIGSTOP.
+	continues atomic.Int32  // number of SIGCONT in that queue
+	continued chan struct{} // signaled when continues grows; capacity 1
 }
 
 // event is a notification from receive to the goroutine of run.
@@ -74,7 +78,7 @@ type event struct {
 
 func newCaller(o *Options) *caller {
 	s := &caller{opts: o, credit: stdio.NewCredit(), events: make(chan event, 1), done: make(chan struct{}),
-		reading: make(chan struct{}), cont: make(chan struct{}, 1)}
+		reading: make(chan struct{}), cont: make(chan struct{}, 1), continued: make(chan struct{}, 1)}
 	s.self = currentProcess{s}
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)

@@ -15,8 +15,8 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// catchSignals delivers the signals to forward on a channel, and SIGCONT on c.cont, until stop is called. Ignored
-// signals stay ignored.
+// catchSignals delivers the signals to forward on a channel until stop is called. SIGCONT goes to c.cont instead, but
+// see caller.continues. Ignored signals stay ignored.
 func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
 	next, end, err := c.self.catch()
 	if err != nil {
@@ -27,7 +27,12 @@ func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err er
 	g.Go(func() {
 		defer close(out)
 		for info, err := next(); err == nil; info, err = next() {
-			if info.Signal == unix.SIGCONT {
+			switch {
+			case info.Signal != unix.SIGCONT:
+			case c.hosted != nil && protocol.IsClusterPID(info.PID):
+				c.continues.Add(1)
+				poll.Wake(c.continued)
+			default:
 				poll.Wake(c.cont)
 				continue
 			}
@@ -102,6 +107,9 @@ func forwarded() []unix.Signal {
 func (c *caller) forwardSignal(info *sys.Siginfo) {
 	switch sig := info.Signal; {
 	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // from a failed write; see output
+	case sig == unix.SIGCONT:
+		c.continues.Add(-1)
+		c.continueCommand(0)
 	case c.hosted != nil && isChildSignal(info):
 		c.hosted.reportChildren(nil)
 	case !c.placed && c.ignored[sig]: // only a placed command inherits ignored signals
@@ -149,7 +157,9 @@ func (c *caller) mirrorStop(e event) {
 		group, sig = false, unix.SIGSTOP
 	}
 	if c.suspend(group && !c.jobStop, sig) || c.term == nil || c.inForeground {
-		c.continueCommand(e.number)
+		if c.continues.Load() == 0 { // otherwise forwardSignal does it
+			c.continueCommand(e.number)
+		}
 		c.woken = true
 		return
 	}

@@ -79,7 +79,7 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 	// The parent may be leaving this node. Then either reportChildren finds the exited mirror, or the lookup below
 	// finds the new caller. It may also be returning, and get its mirrors while this call waits for the lock.
-	ch.mirrors.apply(parent, ev)
+	found := ch.mirrors.apply(parent, ev)
 	if h := ch.lookup(parent); h != nil && h.surrogate() != nil {
 		h.wmu.Lock() // as in reportChildren
 		if !h.migration.home {
@@ -87,7 +87,9 @@ func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 		}
 		h.wmu.Unlock()
 	}
-	ch.mirrors.apply(parent, ev)
+	if !found || !ev.Status.Stopped() { // the parent would see two stops
+		ch.mirrors.apply(parent, ev)
+	}
 }
 
 // isChildSignal reports whether the signal is a SIGCHLD from the kernel.
@@ -100,25 +102,25 @@ type childMirrors struct {
 	intermediates *intermediateTable
 }
 
-// apply repeats an event in the matching mirrors among a process's children.
+// apply repeats an event in the matching mirrors among a process's children, and reports whether it found any.
 //
 // While a child migrates to this node, its frozen copy replaces the mirror. After an abort, the child can exit on the
 // source before that copy has become an intermediate surrogate. The exit must wait for this, or it would be lost.
-func (cm *childMirrors) apply(parent int32, ev childEvent) {
+func (cm *childMirrors) apply(parent int32, ev childEvent) bool {
 	settled := func() bool { return !cm.intermediates.expects(ev.PID) }
 	wasSettled := settled()
-	cm.applyNow(parent, ev)
+	found := cm.applyNow(parent, ev)
 	if exited := ev.Status.Exited() || ev.Status.Signaled(); !exited || wasSettled && settled() {
-		return
+		return found
 	}
 	if !poll.Until(cm.ctx, abortTimeout, settled) {
 		cm.log.Warn("the aborted migration of a child has not ended; its parent may miss its exit",
 			"op", "migrate", "pid", ev.PID)
 	}
-	cm.applyNow(parent, ev)
+	return cm.applyNow(parent, ev) || found
 }
 
-func (cm *childMirrors) applyNow(parent int32, ev childEvent) {
+func (cm *childMirrors) applyNow(parent int32, ev childEvent) (found bool) {
 	mirrors := cm.c.Places.MirrorsOf(parent)
 	for _, pid := range proc.Children(parent) {
 		if !slices.Contains(mirrors, pid) && cm.intermediates.lookup(pid) != nil {
@@ -129,21 +131,24 @@ func (cm *childMirrors) applyNow(parent int32, ev childEvent) {
 		if pid != ev.PID && int32(id.PID(pid).Home()) != -ev.PID {
 			continue
 		}
+		found = true
 		if do := func() { cm.applyOne(parent, pid, ev.Status) }; ev.Status.Exited() || ev.Status.Signaled() {
 			cm.deliverUsage(pid, ev.Status, ev.Used, do)
 		} else {
 			do()
 		}
 	}
+	return found
 }
 
 func (cm *childMirrors) applyOne(parent, pid int32, ws unix.WaitStatus) {
 	cm.intermediates.with(pid, func(r *intermediate) {
 		switch p := r.p.Load(); {
 		case ws.Stopped():
+			p.Continue() // wait(2) does not report a continuation that another stop has followed
 			p.Stop(unix.SIGSTOP, false)
 		case ws.Continued():
-			p.Signal(unix.SIGCONT)
+			p.Continue()
 		default:
 			cm.intermediates.end(r, ws)
 		}

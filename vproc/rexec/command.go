@@ -302,7 +302,7 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 			switch {
 			case c.io.Control != nil: // the session leader reports these
 			case ws.Stopped():
-				if was && isTTYStop(ws.StopSignal()) { // it ran too briefly for wait(2) to report it
+				if was && (c.io.Term == nil || isTTYStop(ws.StopSignal())) { // it ran too briefly for wait(2)
 					c.reportContinue()
 				}
 				c.reportStop(byte(ws.StopSignal()), byte(c.lastContinue.Load()))

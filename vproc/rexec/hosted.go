@@ -279,14 +279,14 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 	if !h.p.Stop(sig, group) {
 		return false
 	}
-	for events := h.events; ; {
+	for woken := false; !woken && h.continues.Load() == 0; {
 		select {
+		case <-h.continued:
 		case <-h.cont:
-			return true
-		case e := <-events:
+			woken = true
+		case e := <-h.events:
 			if e.kind != protocol.KindStopped { // another process has continued or killed the command
-				h.deferred, events = &e, nil
-				h.p.Signal(unix.SIGCONT)
+				h.deferred, woken = &e, true
 			}
 		case <-h.p.Done():
 			return true
@@ -294,6 +294,8 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 			return true
 		}
 	}
+	h.p.Continue() // also after a SIGCONT, which may have preceded the stop
+	return true
 }
 
 func (h *hostedCaller) asUser(f func()) { h.host.asUser(h.done, h.User, f) }

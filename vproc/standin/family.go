@@ -140,11 +140,12 @@ func (m *Maker) Mirror(parent, pid int32, ws unix.WaitStatus) error {
 		return nil
 	}
 	send := func(sig unix.Signal) error { return unix.PidfdSendSignal(s.pidfd, sig, nil, 0) }
-	if ws.Stopped() {
-		return send(unix.SIGSTOP)
-	}
+	// SIGCONT also precedes a stop: wait(2) does not report a continuation that another stop has followed.
 	if err := send(unix.SIGCONT); err != nil || ws.Continued() {
 		return err
+	}
+	if ws.Stopped() {
+		return send(unix.SIGSTOP)
 	}
 	defer m.end(s) // if it does not by itself
 	sh, err := m.sheet(), error(nil)

@@ -140,24 +140,7 @@ func (t *tracee) forkTwice(pid int) error {
 	return err
 }
 
-// Stop stops it by a signal, after the others of its process group if that is wanted. It reports whether that has
-// happened: only SIGSTOP stops a group that is orphaned.
-func (p *Process) Stop(sig unix.Signal, group bool) (stopped bool) {
-	_ = p.do(func(t *tracee) error {
-		if group { // by the gate, for they may be on any node
-			_ = t.filtered(true)
-			_, _ = t.call(unix.SYS_KILL, 0, int(sig))
-			_ = t.filtered(false)
-			t.setAction(sig, sys.Ignore()) // which discards its own
-		}
-		before := t.stops
-		stopped = t.raise(sig) == nil && t.stops > before
-		return nil
-	})
-	return stopped
-}
-
-// Signal sends it one.
+// Signal sends the surrogate a signal.
 func (p *Process) Signal(sig unix.Signal) {
 	_ = p.do(func(t *tracee) error { return unix.PidfdSendSignal(t.pidfd, sig, nil, 0) })
 }
@@ -174,7 +157,7 @@ func (p *Process) Exit(ws unix.WaitStatus) {
 		t.exits = true
 		if ws.Signaled() {
 			_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
-			_, code = t.raise(ws.Signal()), 128+int(ws.Signal())
+			_, code = t.raise(ws.Signal(), ws.Signal()), 128+int(ws.Signal())
 		}
 		if !t.over {
 			_, _ = t.call(unix.SYS_EXIT_GROUP, code)

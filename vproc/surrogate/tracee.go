@@ -28,9 +28,11 @@ type tracee struct {
 	exits     bool        // it is to end
 	stopped   bool        // as by SIGSTOP, when it last told of that
 	stops     int         // how often it has
-	passes    unix.Signal // it is to get this one, once
 	deliver   unix.Signal // when it goes on
 	dying     func()      // see BeforeDeath
+
+	raised, replacement unix.Signal // see raise
+	expectsContinue     bool        // the surrogate was continued, and that SIGCONT has not been delivered
 }
 
 func (t *tracee) thread() inject.Tracee { return inject.Tracee(t.PID) }
@@ -126,15 +128,13 @@ func (t *tracee) wait() (ws unix.WaitStatus, err error) {
 		t.over, t.killed = true, err == nil && ws.Signal() == unix.SIGKILL && !t.exits
 		return ws, ErrEnded
 	case ws>>16 == unix.PTRACE_EVENT_STOP:
-		if t.stopped = sig != unix.SIGTRAP; t.stopped {
-			t.stops++
-		}
-	case sig == t.passes:
-		t.passes, t.deliver = 0, sig
+		t.noteStopped(sig != unix.SIGTRAP)
+	case sig == t.raised:
+		t.raised, t.deliver = 0, t.replacement
 	case sig != inject.SyscallStop && ws>>16 == 0:
 		info := make([]byte, sys.SiginfoSize)
 		if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, t.PID, 0, info); err == nil {
-			t.caught(info)
+			t.noteSignal(sig, info)
 		}
 	}
 	return ws, nil
@@ -212,18 +212,6 @@ func (t *tracee) call(nr int, args ...any) (int, error) {
 		}
 	}
 	return int(t.registers.AX), nil
-}
-
-// raise has it get a signal, which does what it does by default.
-func (t *tracee) raise(sig unix.Signal) error {
-	t.setAction(sig, sys.Action{})
-	t.passes = sig
-	defer func() { t.passes = 0 }()
-	if err := cmp.Or(t.block(^(1 << (sig - 1))), unix.PidfdSendSignal(t.pidfd, sig, nil, 0)); err != nil {
-		return err
-	}
-	_, err := t.call(unix.SYS_GETPID)
-	return err
 }
 
 func (t *tracee) setAction(sig unix.Signal, to sys.Action) {
