@@ -268,6 +268,7 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	}
 	r.forwardLocks()
 	r.run(local)
+	_ = local.Close() // makes the caller reconnect; nothing else closes a hosted caller's connection
 	if r.reusable && r.callerClosed.Load() {
 		r.s.pool.put(r.node, r.remote)
 	} else {
