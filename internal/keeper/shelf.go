@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -29,7 +30,7 @@ type Box struct {
 }
 
 // MaxSet is how many files a set has.
-const MaxSet = 8
+const MaxSet = 16
 
 // NewShelf makes an empty one, which lasts as long as this process.
 func NewShelf() (*Shelf, error) {
@@ -44,9 +45,15 @@ func NewShelf() (*Shelf, error) {
 // and puts what is to stay on the new one; the files are its own.
 func (c *Client) Replace(name string, s *Shelf, take func([]*os.File)) error {
 	if old, err := c.Take(name); err == nil {
-		for _, box := range peek(old) {
-			if set := peek(box); len(set) > 0 {
-				take(set)
+		for _, box := range slices.Concat(peek(old)...) {
+			sets := peek(box)
+			for ; len(sets) > 1; sets = sets[1:] { // the daemon died in Box.Replace
+				for _, f := range sets[0] {
+					_ = f.Close()
+				}
+			}
+			if len(sets) > 0 {
+				take(sets[0])
 			}
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -64,8 +71,8 @@ func queue() (ends [2]int, err error) {
 	return ends, err
 }
 
-// peek is all files in the queue of a socket, where they stay. It closes the socket.
-func peek(socket *os.File) (files []*os.File) {
+// peek returns the files of each message in the queue of a socket, where they stay. It closes the socket.
+func peek(socket *os.File) (sets [][]*os.File) {
 	defer func() { _ = socket.Close() }()
 	_ = sys.Control(socket, func(fd int) error {
 		oob := make([]byte, unix.CmsgSpace(4*MaxSet))
@@ -73,23 +80,44 @@ func peek(socket *os.File) (files []*os.File) {
 			var n int
 			_, n, _, _, err = unix.Recvmsg(fd, make([]byte, 1), oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
 			fds, _ := sys.Rights(oob[:max(n, 0)])
+			var files []*os.File
 			for _, fd := range fds {
 				files = append(files, os.NewFile(uintptr(fd), "kept"))
+			}
+			if len(files) > 0 {
+				sets = append(sets, files)
 			}
 		}
 		return nil
 	})
-	return files
+	return sets
 }
 
 // Put keeps duplicates of files.
 func (s *Shelf) Put(files ...*os.File) (*Box, error) {
-	if len(files) > MaxSet {
-		return nil, fmt.Errorf("store files: %d in one set; the limit is %d", len(files), MaxSet)
-	}
 	b, err := s.box()
 	if err != nil {
 		return nil, fmt.Errorf("store files: %w", err)
+	}
+	if err := b.send(files); err != nil {
+		b.Drop()
+		return nil, err
+	}
+	return b, nil
+}
+
+// Replace atomically replaces the files in the box. After an error, the box is unchanged.
+func (b *Box) Replace(files ...*os.File) error {
+	err := b.send(files)
+	if err == nil {
+		b.discard()
+	}
+	return err
+}
+
+func (b *Box) send(files []*os.File) (err error) {
+	if len(files) > MaxSet {
+		return fmt.Errorf("store files: %d in one set; the limit is %d", len(files), MaxSet)
 	}
 	fds := make([]int, len(files))
 	for i, f := range files {
@@ -99,11 +127,13 @@ func (s *Shelf) Put(files ...*os.File) (*Box, error) {
 		err = unix.Sendmsg(b.ends[1], []byte{0}, unix.UnixRights(fds...), nil, 0)
 	}
 	if err != nil {
-		b.Drop()
-		return nil, fmt.Errorf("store files: %w", err)
+		return fmt.Errorf("store files: %w", err)
 	}
-	return b, nil
+	return nil
 }
+
+// discard removes the oldest message. The kernel closes the descriptors that a reader does not take; see unix(7).
+func (b *Box) discard() { _, _ = unix.Read(b.ends[0], make([]byte, 1)) }
 
 // box is an empty one.
 func (s *Shelf) box() (b *Box, err error) {
@@ -125,7 +155,7 @@ func (s *Shelf) box() (b *Box, err error) {
 
 // Drop closes the duplicates. It is called once.
 func (b *Box) Drop() {
-	_, _ = unix.Read(b.ends[0], make([]byte, 1)) // who takes no descriptors has them closed: unix(7)
+	b.discard()
 	b.shelf.mu.Lock()
 	defer b.shelf.mu.Unlock()
 	b.shelf.free = append(b.shelf.free, b)

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"reflect"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -114,7 +115,7 @@ func TestShelfHoldsFilesUntilDrop(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer r.Close()
-	if _, err := s.Put(w, w, w, w, w, w, w, w, w); err == nil {
+	if _, err := s.Put(slices.Repeat([]*os.File{w}, MaxSet+1)...); err == nil {
 		t.Error("it takes more files than it gives back")
 	}
 	b, err := s.Put(w)
