@@ -19,14 +19,18 @@ func (b *backlog) put(p []byte) {
 		for size < need {
 			size *= 2
 		}
-		ring := make([]byte, size)
-		old, rest := b.all()
-		place(ring, b.from, old)
-		place(ring, b.from+uint64(len(old)), rest)
-		b.ring = ring
+		b.moveTo(make([]byte, size))
 	}
 	place(b.ring, b.to, p)
 	b.to += uint64(len(p))
+}
+
+// moveTo copies the data to a new ring.
+func (b *backlog) moveTo(ring []byte) {
+	old, rest := b.all()
+	place(ring, b.from, old)
+	place(ring, b.from+uint64(len(old)), rest)
+	b.ring = ring
 }
 
 // place writes p to where it is in the ring.

@@ -28,10 +28,11 @@ type Stream struct {
 	lostAt     time.Time     // when the last one was lost
 	change     chan struct{} // closed when something of this changes; nil: nobody waits
 	sent       backlog
-	heir       bool   // no connection yet: what was sent is known by the other side only
-	received   uint64 // bytes of numbered frames that Next returned
-	confirmed  uint64 // of these, what the other side was told of
-	confirming bool   // the goroutine of confirm runs, or is about to
+	recorder   Recorder // may be nil
+	heir       bool     // no connection yet: what was sent is known by the other side only
+	received   uint64   // bytes of numbered frames that Next returned
+	confirmed  uint64   // of these, what the other side was told of
+	confirming bool     // the goroutine of confirm runs, or is about to
 	patience   patience
 	writeLimit time.Time
 	overdue    *time.Timer // wakes a Write that waits, at writeLimit; nil: none was set
@@ -181,7 +182,9 @@ func (s *Stream) Write(frame []byte) (int, error) {
 		return 0, err
 	}
 	defer s.wmu.Unlock()
-	s.sent.put(frame)
+	if s.sent.put(frame); s.recorder != nil {
+		s.recorder.Sent(frame)
+	}
 	conn := s.conn
 	s.mu.Unlock()
 	if conn == nil {
@@ -239,7 +242,7 @@ func (s *Stream) Next() ([]byte, error) {
 			if err := s.release(conn, binary.BigEndian.Uint64(f[HeadSize:])); err != nil {
 				return nil, err
 			}
-		case f[0]&Loose != 0 || s.count(conn, len(f)):
+		case f[0]&Loose != 0 || s.count(conn, f):
 			return f, nil
 		}
 	}
@@ -277,15 +280,17 @@ func (s *Stream) release(conn net.Conn, received uint64) error {
 	return nil
 }
 
-// count notes that n bytes were received over conn. If it was given up meanwhile, they
-// are not: the other side was told so, and sends them again.
-func (s *Stream) count(conn net.Conn, n int) bool {
+// count records a frame that was received over conn. It returns false if conn has been detached, because the other
+// side then sends the frame again.
+func (s *Stream) count(conn net.Conn, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.conn != conn {
 		return false
 	}
-	s.received += uint64(n)
+	if s.received += uint64(len(frame)); s.recorder != nil {
+		s.recorder.Received(frame)
+	}
 	if s.received-s.confirmed >= Window/4 && !s.confirming {
 		s.confirming = true
 		s.wg.Go(s.confirm)
