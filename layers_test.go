@@ -61,6 +61,7 @@ ipc/shm ipc/devshm                                   # segments of System V in i
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/internal/poll                                  # waits for channels, descriptors and processes
 vproc/rexec/protocol                                 # messages of remote execution and migration
+vproc/rexec/persist                                  # the state of remote commands that survives rexecd
 vproc/rexec/stdio                                    # standard streams and terminals of remote commands
 vproc/migrate                                        # process migration
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there

@@ -46,7 +46,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	defer func() { _ = spawner.Close() }()
 	var d *rexec.Daemon // the callbacks below do not run before d is set
 	maker, err := standin.New(standin.Config{
-		Spawn: guests, Surrogates: surrogates{&d}, LocalView: spawn.LocalViewEnv, Log: log,
+		Spawn: guests, Surrogates: surrogates{&d}, LocalView: spawn.LocalViewEnv, Log: log, Keeper: keep,
 		Exited:  func(e proc.Exit) { d.Exited(e) },
 		Changed: func(pid int32, is bool) { d.TellStandIn(pid, is) },
 	})

@@ -89,6 +89,11 @@ func (a Arena) Give(target int, orders []Order) uint32 {
 	return n
 }
 
+// Last returns the target and the number of the last call of Give.
+func (a Arena) Last() (target int, number uint32) {
+	return int(binary.NativeEndian.Uint64(a[targetAt:])), atomic.LoadUint32(a.word(seqAt))
+}
+
 // Await waits until the orders of that number were carried out, at most for limit
 // (unix.ETIMEDOUT); futex(2). What the process needs of this program meanwhile, such
 // as an answer to a system call that was caught, other goroutines can do.

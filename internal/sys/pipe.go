@@ -61,7 +61,10 @@ type Sluice [2]int
 // Read reads from a pipe that does not block, so that no write of at most PipeBuffer bytes is divided, neither by this
 // nor by one write of the result to another pipe. The kernel never divides such a write between two of its buffers,
 // and this is one buffer, or full ones. b has room for a whole number of them. 0 is the end of the pipe.
-func (s Sluice) Read(pipe int, b []byte) (int, error) {
+func (s Sluice) Read(pipe int, b []byte) (int, error) { return s.ReadWith(unix.Read, pipe, b) }
+
+// ReadWith is like Read, but calls read instead of read(2).
+func (s Sluice) ReadWith(read func(int, []byte) (int, error), pipe int, b []byte) (int, error) {
 	n := Unread(pipe)
 	switch {
 	case n == 0 && Events(pipe, unix.POLLIN) == unix.POLLHUP:
@@ -69,14 +72,14 @@ func (s Sluice) Read(pipe int, b []byte) (int, error) {
 	case n == 0:
 		return 0, unix.EAGAIN
 	case n <= PipeBuffer:
-		return unix.Read(pipe, b[:n])
+		return read(pipe, b[:n])
 	}
 	if capacity, _ := unix.FcntlInt(uintptr(pipe), unix.F_GETPIPE_SZ, 0); n == capacity {
-		return unix.Read(pipe, b[:min(n, len(b))])
+		return read(pipe, b[:min(n, len(b))])
 	}
 	size, err := unix.Splice(pipe, nil, s[1], nil, PipeBuffer, unix.SPLICE_F_NONBLOCK)
 	if size <= 0 {
 		return 0, err
 	}
-	return unix.Read(s[0], b[:size])
+	return read(s[0], b[:size])
 }

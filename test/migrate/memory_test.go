@@ -118,8 +118,8 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 
 	losses := []struct {
 		to, node           id.Node
-		role, says, status string // onnode exits with 255 if the command's rexecd dies
-	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "255"},
+		role, says, status string
+	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "(137|255)"},
 		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
 	if !allMoves() {
 		losses = losses[:2]

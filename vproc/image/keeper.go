@@ -3,6 +3,7 @@ package image
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -57,7 +58,7 @@ func (r *Restorer) reopenSteered() error {
 		return err
 	}
 	for _, f := range r.Files {
-		if f.Kind != kindSteered && f.Kind != kindLooped && f.Kind != kindServed || r.Provisional {
+		if !isKept(f) || r.Provisional {
 			continue
 		}
 		if r.move == nil {
@@ -84,3 +85,10 @@ func loopedOf(r *Restorer, f *File) (int, error) {
 }
 
 func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }
+
+// NeedsKeeper reports whether the process has sockets, pipes or files that work only while a Keeper serves them.
+func (p *Process) NeedsKeeper() bool { return slices.ContainsFunc(p.Files, isKept) }
+
+func isKept(f *File) bool {
+	return f.Kind == kindSteered || f.Kind == kindLooped || f.Kind == kindServed
+}

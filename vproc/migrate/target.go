@@ -37,6 +37,7 @@ type target struct {
 	finished       chan struct{}  // closed when the process runs or never will
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
+	relayed        bool           // see Incoming.Serve
 }
 
 // Package image looks for these interfaces at run time.
@@ -94,7 +95,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	}
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
 	t.pull.Runs()
-	t.cmd.Serve(t.listening.Wait)
+	t.cmd.Serve(t.relayed, t.listening.Wait)
 }
 
 // prepare calls image.Prepare. If files are missing here, it asks the source to serve them and tries again.
@@ -104,7 +105,7 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	}
 	r, err := image.Prepare(t.engine.ctx, pid, in, t)
 	missing, is := errors.AsType[*image.Missing](err)
-	if !is {
+	if t.relayed = is || in.Process.NeedsKeeper(); !is {
 		return r, err
 	}
 	// the next operation reports any error

@@ -19,6 +19,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/wire"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/standin"
@@ -34,7 +35,10 @@ type command struct {
 	io     *stdio.CommandIO
 	p      *process
 
-	locks reservations
+	locks   reservations
+	journal *persist.Journal // nil if the next rexecd cannot resume the command; set under handlers.mu
+	relayed bool             // it migrated here with sockets, pipes or files that rexecd serves
+	recheck <-chan time.Time // when to call recoverStop; nil unless the command was recovered
 
 	identity     proc.Place     // the identity taken over from the surrogate, or zero
 	committed    chan bool      // if it migrated here: whether the source committed; capacity 1
@@ -105,6 +109,9 @@ func (c *command) start(ctx context.Context) *Failure {
 
 // serve copies data until the command has exited and its outputs are closed, or the caller is gone.
 func (c *command) serve() {
+	if c.journal == nil {
+		c.startJournal()
+	}
 	c.keepLocks()
 	c.io.Start(&c.others, c.p.pid)
 	if c.io.Pipes[0] != 0 && len(c.family.Children) > 0 {
@@ -118,6 +125,7 @@ func (c *command) serve() {
 	c.others.Go(c.watch)
 	c.serving.Store(true)
 	c.read()
+	c.journal.Drop()
 	c.unlink()
 	_ = c.conn.Close()
 	c.io.Stdin.Close()
@@ -129,70 +137,81 @@ func (c *command) serve() {
 	c.io.Close() // after queuing the hangup, because closing the terminal causes another
 	c.io.Wait()
 	c.others.Wait()
+	c.attachMu.Lock() // attaching reads the journal
+	defer c.attachMu.Unlock()
+	c.journal.Close()
 }
 
 // read handles incoming frames until the link ends.
 func (c *command) read() {
+	state := c.journal.State()
+	if f := state.Unhandled(); f != nil && !c.handle(protocol.Kind(f[0]), f[protocol.HeadSize:]) {
+		return
+	}
 	for {
-		k, data, err := c.conn.next()
-		if err != nil {
+		c.journal.Update((*persist.State).Handled)
+		if k, data, err := c.conn.next(); err != nil || !c.handle(k, data) {
 			return
-		}
-		switch {
-		case k == protocol.KindStdin:
-			if !c.io.Stdin.Put(data) {
-				c.runner.log.Warn("caller exceeded its input window; closing the link", "op", "rexec", "peer", c.from)
-				return
-			}
-		case k == protocol.KindStdinEOF:
-			c.io.Stdin.End()
-		case k == protocol.KindTTYKeys && len(data) == 1 && c.io.TTY != nil:
-			c.io.TTY.SetPending(data[0] != 0)
-		case k == protocol.KindLocks && len(data) > 1:
-			c.locks.update(data)
-		case k == protocol.KindTTYInput && c.io.TTY != nil:
-			_, _ = c.io.TTY.Master.Write(data)
-		case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:
-			c.setBackground(data[0] != 0)
-		case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.io.Control != nil:
-			c.background = data[0] != 0
-			c.continueProcess(proc.NoSignal, 0)
-		case k == protocol.KindWindow && len(data) == 4 && c.io.Terminal() != nil:
-			_ = pty.SetSize(c.io.Terminal(), binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:]))
-		case k == protocol.KindMigrationAck && len(data) == 1:
-			c.canKeepLink.Store(true)
-		case k == protocol.KindMigrationAck && len(data) == 2:
-			select {
-			case <-c.acks:
-			default:
-			}
-			c.acks <- bytes.Clone(data)
-		case k == protocol.KindBrokenPipe && len(data) == 2 && c.io.Term == nil:
-			_ = map[protocol.Kind]*os.File{protocol.KindStdout: c.io.Out,
-				protocol.KindStderr: c.io.Err}[protocol.Kind(data[0])].Close()
-		case k == protocol.KindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
-			c.signal(unix.Signal(data[0]))
-		case k == protocol.KindInfo:
-			if info, ok := protocol.DecodeInfo(data); ok {
-				c.deliverSignal(info)
-			}
-		case k == protocol.KindContinue && len(data) == 2:
-			c.lastContinue.Store(uint32(data[1]))
-			c.continueProcess(data[0], data[1])
-		case k == protocol.KindGone && len(data) == 4 && c.identity.PID != 0:
-			c.runner.intermediates.exitedAtHome(int32(binary.BigEndian.Uint32(data)))
-		case k == protocol.KindChild && c.identity.PID != 0:
-			if ev, ok := decodeChild(data); ok {
-				c.runner.mirrors.apply(c.identity.PID, ev)
-			}
-		case k == protocol.KindHomeShutdown && c.committed != nil:
-			c.homeShutdown = true
-			return
-		case k == protocol.KindKilled && c.identity.PID != 0:
-			c.callerKilled = true
-			c.killWithCaller()
 		}
 	}
+}
+
+// handle handles a frame, and reports whether the link goes on.
+func (c *command) handle(k protocol.Kind, data []byte) bool {
+	switch {
+	case k == protocol.KindStdin:
+		if !c.io.Stdin.Put(data) {
+			c.runner.log.Warn("caller exceeded its input window; closing the link", "op", "rexec", "peer", c.from)
+			return false
+		}
+	case k == protocol.KindStdinEOF:
+		c.io.Stdin.End()
+	case k == protocol.KindTTYKeys && len(data) == 1 && c.io.TTY != nil:
+		c.io.TTY.SetPending(data[0] != 0)
+	case k == protocol.KindLocks && len(data) > 1:
+		c.locks.update(data)
+	case k == protocol.KindTTYInput && c.io.TTY != nil:
+		_, _ = c.io.TTY.Master.Write(data)
+	case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:
+		c.setBackground(data[0] != 0)
+	case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.io.Control != nil:
+		c.background = data[0] != 0
+		c.continueProcess(proc.NoSignal, 0)
+	case k == protocol.KindWindow && len(data) == 4 && c.io.Terminal() != nil:
+		_ = pty.SetSize(c.io.Terminal(), binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:]))
+	case k == protocol.KindMigrationAck && len(data) == 1:
+		c.canKeepLink.Store(true)
+	case k == protocol.KindMigrationAck && len(data) == 2:
+		select {
+		case <-c.acks:
+		default:
+		}
+		c.acks <- bytes.Clone(data)
+	case k == protocol.KindBrokenPipe && len(data) == 2 && c.io.Term == nil:
+		c.io.CloseOutput(protocol.Kind(data[0]))
+	case k == protocol.KindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
+		c.signal(unix.Signal(data[0]))
+	case k == protocol.KindInfo:
+		if info, ok := protocol.DecodeInfo(data); ok {
+			c.deliverSignal(info)
+		}
+	case k == protocol.KindContinue && len(data) == 2:
+		c.lastContinue.Store(uint32(data[1]))
+		c.continueProcess(data[0], data[1])
+	case k == protocol.KindGone && len(data) == 4 && c.identity.PID != 0:
+		c.runner.intermediates.exitedAtHome(int32(binary.BigEndian.Uint32(data)))
+	case k == protocol.KindChild && c.identity.PID != 0:
+		if ev, ok := decodeChild(data); ok {
+			c.runner.mirrors.apply(c.identity.PID, ev)
+		}
+	case k == protocol.KindHomeShutdown && c.committed != nil:
+		c.homeShutdown = true
+		return false
+	case k == protocol.KindKilled && c.identity.PID != 0:
+		c.callerKilled = true
+		c.killWithCaller()
+	}
+	return true
 }
 
 // signal sends sig to the command's process group.
@@ -233,7 +252,7 @@ func (c *command) listenLeader() {
 	defer close(c.leader)
 	buf := make([]byte, 1+proc.MaxMessage)
 	for {
-		n, err := c.io.Control.Read(buf)
+		n, err := c.io.PeekControl(buf) // the message stays for the next rexecd until it is handled
 		if err != nil || n == 0 {
 			return
 		}
@@ -243,8 +262,9 @@ func (c *command) listenLeader() {
 		case m[0] == proc.MsgContinued && n == 1:
 			c.reportContinue()
 		case m[0] == proc.MsgFailed:
-			c.execFailure = proc.DecodeFailure(m[1:])
+			c.execFailure = proc.DecodeFailure(bytes.Clone(m[1:]))
 		}
+		_, _ = c.io.Control.Read(buf) // the next call reports an error
 	}
 }
 
@@ -262,6 +282,14 @@ func (c *command) watch() {
 		return
 	}
 	c.io.EndTTY()
+	if !c.exitSent.Load() { // by the previous rexecd
+		c.sendExit(ws)
+	}
+	close(c.exited)
+	c.awaitOutputs()
+}
+
+func (c *command) sendExit(ws unix.WaitStatus) {
 	c.io.FinishInput()
 	if held := c.io.HeldOutputs(); held != 0 { // before the held outputs resume
 		c.write(protocol.Frame(protocol.KindClosed, held))
@@ -273,8 +301,6 @@ func (c *command) watch() {
 		c.write(protocol.Frame(protocol.KindUsage, wire.Append(nil, c.p.used)...))
 		c.write(protocol.ExitFrame(ws))
 	}
-	close(c.exited)
-	c.awaitOutputs()
 }
 
 // resultTimeout is how long a connected caller may take to read a command's result. It exceeds the longest lease,
@@ -291,10 +317,12 @@ func (c *command) awaitOutputs() {
 
 // awaitExit waits for the process to exit, and reports stops and continuations meanwhile.
 func (c *command) awaitExit() (unix.WaitStatus, bool) {
-	for was := false; ; {
+	for was := c.journal.State().Job.Stopped; ; {
 		select {
 		case ws := <-c.p.events:
+			c.recheck = nil
 			if ws.Exited() || ws.Signaled() {
+				c.journal.Update(func(s *persist.State) { s.Exited, s.Status, s.Used = true, ws, c.p.used })
 				c.locks.release()
 				c.runner.cleanUpIPC(c.p.pid)
 				return ws, true
@@ -310,6 +338,8 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 				c.reportContinue()
 			}
 			was = ws.Stopped()
+		case <-c.recheck:
+			was = c.recoverStop(was)
 		case <-c.failed:
 			c.sendFailure()
 			return 0, false

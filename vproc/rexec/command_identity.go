@@ -41,6 +41,9 @@ type Places interface {
 	Gone(pid int32)
 	// InUse reports whether any process needs a placeholder.
 	InUse() bool
+	// Adopt takes over the placeholders that the previous rexecd's processes need. Start must follow.
+	Adopt([]standin.Survivor)
+	Start()
 	// Release reports that a process has exited here.
 	Release(pid int32)
 }

@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
@@ -28,7 +29,8 @@ type commandRunner struct {
 	programs      *programStore
 
 	terminals *stdio.TerminalTable
-	commands  int // number of running commands
+	shelf     *keeper.Shelf // stores the journals; set by recoverCommands
+	commands  int           // number of running commands
 
 	lockHolders map[[protocol.TokenSize]byte]chan struct{} // reservations.ended by endToken
 }

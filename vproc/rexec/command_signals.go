@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/persist"
 )
 
 // signalQueue holds signals that exceed a command's RLIMIT_SIGPENDING. Their senders saw success, so they are
@@ -35,6 +36,7 @@ func (c *command) queueSignal(info *sys.Siginfo) {
 	default:
 		q.list = append(q.list, info)
 		if n == 0 {
+			c.journal.Update(func(s *persist.State) { s.SignalsQueued = true })
 			c.others.Go(c.retrySignals)
 		}
 	}
@@ -61,5 +63,6 @@ func (c *command) flushSignals() (more bool) {
 	for len(q.list) > 0 && !errors.Is(c.p.sendInfo(q.list[0]), unix.EAGAIN) {
 		q.list = q.list[1:]
 	}
+	c.journal.Update(func(s *persist.State) { s.SignalsQueued = len(q.list) > 0 })
 	return len(q.list) > 0
 }

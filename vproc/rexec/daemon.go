@@ -51,7 +51,7 @@ type DaemonConfig struct {
 }
 
 // Daemon is the rexecd daemon. It accepts connections from the node daemon and dispatches them to its components.
-// Its commands survive a restart of the node daemon.
+// Its commands survive a restart of the node daemon, and most survive a crash of rexecd.
 type Daemon struct {
 	*daemonEnv
 	conns atomic.Int32 // number of connections being served
@@ -68,7 +68,7 @@ type Daemon struct {
 	migrations    *migrate.Engine
 }
 
-// NewDaemon creates a Daemon and hangs up the commands that a previous rexecd left behind. The caller must close it.
+// NewDaemon creates a Daemon. The caller must close it.
 func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	if c.RunDir == "" {
 		c.RunDir = "/run/ssi"
@@ -78,7 +78,6 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		return nil, err
 	}
 	d := assemble(c, notes)
-	d.procs.hangUpInherited()
 	d.tasks.Go(d.sessions.probeCallers)
 	return d, nil
 }
@@ -140,6 +139,9 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	}
 	if err := d.migrations.Recover(keep); err != nil {
 		d.log.Warn("cannot recover post-copy state; post-copy is unavailable or unsafe", "op", "migrate", "err", err)
+	}
+	if err := d.runner.recoverCommands(keep); err != nil {
+		return errors.Join(err, l.Close())
 	}
 	if d.journals.store, err = keeper.NewShelf(); err != nil {
 		return errors.Join(err, l.Close())

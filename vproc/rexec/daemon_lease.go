@@ -17,6 +17,7 @@ type guestLease struct {
 
 	mu      sync.Mutex
 	timer   *time.Timer   // nil while no lease is enforced
+	startup *time.Timer   // see expectRenewal
 	until   time.Duration // a sys.Boottime
 	frozen  bool
 	resumed time.Time // when frozen was last cleared
@@ -48,6 +49,25 @@ func (l *guestLease) enforce() {
 	if l.timer == nil || sys.Boottime() < l.until {
 		return
 	}
+	l.freeze()
+}
+
+// expectRenewal freezes the processes unless renew or stop is called within d. A restarted rexecd does not know when
+// the lease ends.
+func (l *guestLease) expectRenewal(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.startup = time.AfterFunc(d, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.startup != nil && l.timer == nil {
+			l.freeze()
+		}
+	})
+}
+
+// freeze freezes the processes. l.mu must be held.
+func (l *guestLease) freeze() {
 	l.frozen = true
 	if err := l.freezer.Freeze(); err != nil {
 		l.log.Error("cannot freeze the commands of other nodes; killing them", "op", "cgroup.freeze", "err", err)
@@ -63,7 +83,7 @@ func (l *guestLease) stop() (frozen bool) {
 		l.timer.Stop()
 	}
 	frozen = l.frozen
-	l.timer, l.until, l.frozen = nil, 0, false
+	l.timer, l.startup, l.until, l.frozen = nil, nil, 0, false
 	return frozen
 }
 

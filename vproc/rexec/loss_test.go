@@ -86,14 +86,13 @@ func TestLossOfARole(t *testing.T) {
 	base := t.TempDir()
 	m1, m2 := boot(t, base, 1), boot(t, base, 2)
 	t.Run("rexecd", func(t *testing.T) {
-		sleep, lives := mark(1)
-		r := start(t, m1, 2, "echo ready; "+sleep)
+		const awaitFile = "until [ -e %s/go ]; do sleep 0.01; done"
+		r := start(t, m1, 2, fmt.Sprintf("echo ready; "+awaitFile+"; echo late >&2; exit 7", base))
 		kill(t, m2.role("rexecd"))
-		errs, status := r.wait()
-		if want := "onnode: node 2: connection lost while sh ran on node 2: the command no longer exists and its result is unknown\n"; errs != want || status != 255 {
-			t.Errorf("%q %d, want %q", errs, status, want)
+		testkit.Must(t, os.WriteFile(base+"/go", nil, 0o644))
+		if errs, status := r.wait(); errs != "late\n" || status != 7 {
+			t.Errorf("the command has not survived: %q, status %d", errs, status)
 		}
-		testkit.Eventually(t, "the next one ends the command", func() bool { return !lives() })
 		if out, errs, status := result(t, m1.onnode(2, "echo", "works")); out != "works\n" || status != 0 {
 			t.Errorf("%q %q %d", out, errs, status)
 		}

@@ -51,6 +51,7 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	defer in.io.CloseChild()
 	in.io.CloseControl()
 	defer runner.intermediates.expect(pid)()
+	defer runner.noteArrival(in.identity.Parent)()
 	seize, err := in.reuseIntermediate(dump)
 	if err == nil && in.intermediate == nil {
 		seize, err = in.createIdle()
@@ -207,8 +208,9 @@ func (in *incoming) Discard() {
 	}
 }
 
-func (in *incoming) Serve(awaitSignals func()) {
+func (in *incoming) Serve(relayed bool, awaitSignals func()) {
 	if in.from != 0 {
+		in.relayed = relayed
 		in.serve()
 		return
 	}

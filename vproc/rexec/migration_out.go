@@ -20,6 +20,7 @@ import (
 	"ssi/vproc/inject"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/socket"
 )
@@ -129,10 +130,12 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	c.runner.tasks.Go(func() { // the writes may block
 		c.announceMu.Lock()
 		defer c.announceMu.Unlock()
+		c.journal.Update(func(s *persist.State) { s.Migrating = true })
 		c.write(protocol.Frame(protocol.KindMigration,
 			wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
 		if <-aborted {
 			c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
+			c.journal.Update(func(s *persist.State) { s.Migrating = false })
 		}
 	})
 	for {

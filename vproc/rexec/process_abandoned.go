@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 
+	"ssi/internal/proc"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
@@ -15,9 +16,28 @@ func sessionDigest(token [protocol.TokenSize]byte) string {
 	return fmt.Sprintf("%x", sha256.Sum256(token[:]))
 }
 
-// hangUpInherited hangs up the commands that a previous rexecd left behind. Their records stay for endAbandoned.
-func (pt *processTable) hangUpInherited() {
+// ancestorsOfIntermediates returns the ancestors of the previous rexecd's intermediate surrogates. They would mistake
+// the end of a surrogate for that of its process.
+func (pt *processTable) ancestorsOfIntermediates() map[int32]bool {
+	ancestors := map[int32]bool{}
+	_ = pt.records.Each(func(pid int32, pidfd *os.File, digest string) { // hangUpInherited logs the error
+		if _ = pidfd.Close(); digest != "" {
+			return
+		}
+		for r, ok := proc.RelativesOf(pid); ok && !ancestors[r.Parent]; r, ok = proc.RelativesOf(r.Parent) {
+			ancestors[r.Parent] = true
+		}
+	})
+	return ancestors
+}
+
+// hangUpInherited hangs up the previous rexecd's commands that were not resumed. Their records stay for endAbandoned.
+func (pt *processTable) hangUpInherited(resumed map[int32]bool) {
 	err := pt.records.Each(func(pid int32, pidfd *os.File, digest string) {
+		if resumed[pid] {
+			_ = pidfd.Close()
+			return
+		}
 		pt.log.Info("hanging up a command left by the previous rexecd", "op", "rexec", "pid", pid)
 		pt.hangups.add(newProcess(pid, pidfd))
 		pt.inherited[digest] = pid

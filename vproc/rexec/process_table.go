@@ -56,6 +56,13 @@ func (pt *processTable) attach(p *process) {
 	}
 }
 
+// has reports whether p is in the table.
+func (pt *processTable) has(p *process) bool {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	return pt.running[p.pid] == p
+}
+
 // ended handles the exit of a process that has been removed from the table.
 func (pt *processTable) ended(p *process, e proc.Exit) {
 	p.used = usage.Of(e, p.pidfd)
@@ -129,12 +136,7 @@ func (pt *processTable) adopt(p *process) {
 		// A surrogate or PID 1 reports the status when it reaps the process. Any other parent has the status already,
 		// which is enough.
 		ws, _ := proc.Zombie(p.pid)
-		runs := func() bool {
-			pt.mu.Lock()
-			defer pt.mu.Unlock()
-			return pt.running[p.pid] == p
-		}
-		poll.Until(pt.ctx, reportTime, func() bool { return !runs() || ws != 0 })
+		poll.Until(pt.ctx, reportTime, func() bool { return !pt.has(p) || ws != 0 })
 		pt.mu.Lock()
 		first := pt.running[p.pid] == p
 		if first {

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/resume"
 	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -45,7 +46,10 @@ func (st *sessionTable) bind(c *command, conn net.Conn) bool {
 
 // register adds c under its token and gives it a stream. It returns nil if the token is in use.
 func (st *sessionTable) register(c *command) *resume.Stream {
-	s := &resume.Stream{}
+	return st.registerStream(c, &resume.Stream{})
+}
+
+func (st *sessionTable) registerStream(c *command, s *resume.Stream) *resume.Stream {
 	c.conn = resumableLink{s}
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -101,6 +105,7 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	mine := c != nil && c.from == from && c.req.Spec.UID == r.UID
 	if mine {
 		c.req.Session = r.Session
+		c.journal.Update(func(s *persist.State) { s.Session = r.Session })
 	}
 	st.mu.Unlock()
 	if c == nil && !st.procs.endAbandoned(r.Session.Token) {

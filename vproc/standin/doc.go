@@ -15,8 +15,8 @@
 //
 // A placeholder exists as long as a real process uses its PID as parent, group or session. It exits as soon as the
 // represented process does (Maker.Gone), and init adopts its children, as on the home node. A session leader leaves a
-// successor through which more processes can join the session. A restarted daemon terminates its predecessor's
-// placeholders.
+// successor through which more processes can join the session. A restarted daemon takes over the placeholders
+// that are still needed (Maker.Adopt).
 //
 // Placeholders also represent the children that a migrated process left behind, so that it can wait for them (Family).
 // A placeholder that must forward signals is handed over to the caller (Maker.Yield).

@@ -75,7 +75,9 @@ func TestEarlier(t *testing.T) {
 	if len(standIns()) != 2 {
 		t.Fatalf("stand-ins: %v", standIns())
 	}
-	endEarlier(slog.New(slog.DiscardHandler))
+	next, err := New(Config{Log: slog.New(slog.DiscardHandler)})
+	testkit.Must(t, err)
+	defer next.Close()
 	if left := standIns(); len(left) > 0 {
 		t.Errorf("left: %v", left)
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -62,6 +63,8 @@ type Config struct {
 	// view that stand-ins do not have; see vproc/spawn.
 	LocalView string
 	Log       *slog.Logger
+	// Keeper, if set, stores the files that let the next daemon take over the placeholders.
+	Keeper *keeper.Client
 }
 
 // standin is one stand-in.
@@ -95,30 +98,25 @@ type Maker struct {
 	terminals int // how many sessions got one
 }
 
-// New ends the stand-ins of an earlier daemon and makes a Maker. The caller must
-// close it.
+// New returns a Maker, which the caller must close. With c.Keeper, the caller must call Adopt and Start before using
+// it. Otherwise New kills the placeholders of the previous daemon.
 func New(c Config) (*Maker, error) {
-	endEarlier(c.Log)
 	m := &Maker{
 		c: c, wake: make(chan struct{}, 1), stop: make(chan struct{}),
 		all: map[int32]*standin{}, placed: map[int32]int32{}, dying: map[int32]time.Time{},
 	}
-	var err error
-	if m.memory, err = sys.MemoryFile("ssi-arena", 0, nil); err != nil {
-		return nil, fmt.Errorf("memory for placeholder processes: %w", err)
-	}
-	if err = m.memory.Truncate(sys.ArenaSize); err == nil {
+	err := m.openFiles()
+	if err == nil {
 		m.arena, err = unix.Mmap(int(m.memory.Fd()), 0, sys.ArenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	}
-	if err == nil {
-		m.reports, m.toUs, err = os.Pipe()
-	}
 	if err != nil {
-		_, _ = m.memory.Close(), unix.Munmap(m.arena) // if it is there
+		_, _, _ = m.memory.Close(), m.reports.Close(), m.toUs.Close() // some may be nil
 		return nil, fmt.Errorf("memory and reports of placeholder processes: %w", err)
 	}
-	m.wg.Go(m.read)
-	m.wg.Go(m.tidy)
+	if c.Keeper == nil {
+		m.endEarlier()
+		m.Start()
+	}
 	return m, nil
 }
 

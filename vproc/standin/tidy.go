@@ -1,7 +1,6 @@
 package standin
 
 import (
-	"log/slog"
 	"os"
 	"slices"
 	"strconv"
@@ -85,13 +84,12 @@ func (m *Maker) endUnneeded() {
 	}
 }
 
-// endEarlier ends the stand-ins that a daemon of before left, and waits until they
-// hold no number any more.
-func endEarlier(log *slog.Logger) {
+// endEarlier kills the previous daemon's placeholders that were not adopted, and waits until they have exited.
+func (m *Maker) endEarlier() {
 	const patience = 2 * time.Second
 	end := time.Now().Add(patience)
 	for {
-		left := standIns()
+		left := slices.DeleteFunc(standIns(), func(pid int) bool { return m.all[int32(pid)] != nil })
 		for _, pid := range left {
 			endStandIn(pid)
 		}
@@ -99,7 +97,7 @@ func endEarlier(log *slog.Logger) {
 		case len(left) == 0:
 			return
 		case time.Now().After(end):
-			log.Warn("placeholder processes of the previous daemon have not exited", "op", "standin", "pids", left)
+			m.c.Log.Warn("placeholder processes of the previous daemon have not exited", "op", "standin", "pids", left)
 			return
 		}
 		time.Sleep(time.Millisecond) // their parents, stand-ins too, are on the way

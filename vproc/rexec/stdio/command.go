@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"ssi/internal/id"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -30,6 +31,9 @@ type CommandIO struct {
 	CommandConfig
 	Files
 	Stdin *Queue // input that has been received but not yet written
+
+	journal   *persist.Journal // may be nil
+	recovered bool             // the previous rexecd started the command
 
 	fed      inputState    // owned by feed until fed.done is closed
 	ended    chan struct{} // closed by end, when the terminal no longer needs to be read
@@ -71,6 +75,9 @@ func (c *CommandIO) Start(g *sync.WaitGroup, pid int32) {
 			n++
 		}
 	}
+	if c.recovered && c.User != nil {
+		c.User.ensureReader()
+	}
 	c.draining, c.outputs = newLatch(n), newLatch(n)
 	if c.Err != nil {
 		c.pumps.Go(func() { c.pump(protocol.KindStderr, c.Err) })
@@ -108,6 +115,24 @@ func (c *CommandIO) HeldOutputs() byte { return byte(c.held.Load()) }
 
 // OutputsClosed returns a channel that is closed when all processes have closed the outputs.
 func (c *CommandIO) OutputsClosed() <-chan struct{} { return c.outputs.open }
+
+// CloseOutput closes the output that is sent in frames of kind k, so that its writers get EPIPE.
+func (c *CommandIO) CloseOutput(k protocol.Kind) {
+	switch k {
+	case protocol.KindStdout:
+		c.journal.Release(persist.Stdout)
+		_ = c.Out.Close()
+	case protocol.KindStderr:
+		c.journal.Release(persist.Stderr)
+		_ = c.Err.Close()
+	}
+}
+
+// Close closes rexecd's ends of all files, including the copies in the journal.
+func (c *CommandIO) Close() {
+	c.journal.Drop()
+	c.Files.Close()
+}
 
 // Wait waits for the output goroutines. Close makes them exit.
 func (c *CommandIO) Wait() { c.pumps.Wait() }

@@ -1,6 +1,8 @@
 package stdio
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -158,6 +160,18 @@ func CloseAll(files ...*os.File) {
 	for _, f := range files {
 		_ = f.Close()
 	}
+}
+
+// PeekControl waits for a message from the session leader, and copies it to b without removing it.
+func (f *Files) PeekControl(b []byte) (n int, err error) {
+	raw, closed := f.Control.(*net.UnixConn).SyscallConn()
+	if closed == nil {
+		closed = raw.Read(func(fd uintptr) bool {
+			n, _, err = unix.Recvfrom(int(fd), b, unix.MSG_PEEK)
+			return !errors.Is(err, unix.EAGAIN)
+		})
+	}
+	return n, cmp.Or(closed, err)
 }
 
 // CloseControl closes the socket of the session leader.

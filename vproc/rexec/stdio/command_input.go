@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -30,7 +31,16 @@ type inputState struct {
 // feed writes the caller's input to the command's stdin, and reports how much the command has consumed.
 func (c *CommandIO) feed() {
 	defer close(c.fed.done)
-	slow := c.Term == nil && setPipe(c.in, inputPage) == nil
+	slow := c.Term == nil && (c.fed.written <= exactWindow || c.Request.Exact) && setPipe(c.in, inputPage) == nil
+	if !slow && c.recovered {
+		growPipe(c.in)
+	}
+	if n := int(c.fed.written - c.fed.acked); n > 0 { // written by the previous rexecd
+		if slow && !c.awaitEmpty() {
+			return
+		}
+		c.acknowledge(n)
+	}
 	for {
 		data, end, ok := c.Stdin.take()
 		if !ok {
@@ -45,22 +55,39 @@ func (c *CommandIO) feed() {
 			if slow {
 				part = data[:min(len(data), inputPage)]
 			}
-			n, err := c.in.Write(part)
+			n, err := c.writeInput(part)
 			c.fed.written += uint64(n)
 			if err != nil || slow && !c.awaitEmpty() { // the command has closed stdin or exited
 				c.fed.rest = data[n:]
 				return
 			}
 			data = data[n:]
-			c.Stdin.done(n) // before the caller gets new credit
-			c.fed.acked += uint64(n)
-			c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
+			c.acknowledge(n)
 		}
 		if end {
 			c.endInput()
 			return
 		}
 	}
+}
+
+func (c *CommandIO) writeInput(b []byte) (int, error) {
+	if c.journal == nil {
+		return c.in.Write(b)
+	}
+	return c.journal.WriteInput(c.in, b)
+}
+
+// acknowledge tells the caller that the command has consumed n bytes.
+func (c *CommandIO) acknowledge(n int) {
+	c.Stdin.done(n) // before the caller gets new credit
+	c.fed.acked += uint64(n)
+	c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
+}
+
+func (c *CommandIO) closeInput() {
+	c.journal.Release(persist.Stdin)
+	_ = c.in.Close()
 }
 
 // awaitEmpty waits until the stdin pipe is empty. It returns false if the pipe can no longer be read.
@@ -92,15 +119,15 @@ func (c *CommandIO) FinishInput() {
 	if taken := c.fed.written - uint64(left); taken != c.fed.acked {
 		c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
 	}
-	_ = c.in.Close() // remaining readers get EOF
+	c.closeInput() // remaining readers get EOF
 }
 
 // ReturnInput sends the unread input of a migrated command back to the caller. pipe is the read end of its stdin.
 func (c *CommandIO) ReturnInput(pipe *os.File) {
-	if !c.stopFeed() {
+	if c.in != nil && !c.stopFeed() { // a recovered command may have closed it before
 		return
 	}
-	_ = c.in.Close()
+	c.closeInput()
 	unread, _ := io.ReadAll(pipe) // the pipe has no writer left
 	c.Write(protocol.Frame(protocol.KindCredit,
 		binary.BigEndian.AppendUint64(nil, c.fed.written-uint64(len(unread)))...))
@@ -124,11 +151,12 @@ func (c *CommandIO) stopFeed() bool {
 func (c *CommandIO) endInput() {
 	if c.Term == nil {
 		c.fed.closed = true
-		_ = c.in.Close()
+		c.closeInput()
 		return
 	}
-	if cc := c.Request.Term.Cc; len(cc) > unix.VEOF {
+	if cc := c.Request.Term.Cc; len(cc) > unix.VEOF && !c.journal.State().Input.Delivered {
 		_, _ = c.Term.Write(cc[unix.VEOF : unix.VEOF+1])
+		c.journal.Update(func(s *persist.State) { s.Input.Delivered = true })
 	}
 }
 

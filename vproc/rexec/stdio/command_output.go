@@ -30,13 +30,34 @@ func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
 		defer c.User.leave(true)
 	}
 	buf := make([]byte, protocol.HeadSize+firstBuffer)
-	o := output{CommandIO: c, file: f}
-	if c.Request.Exact && f != c.Term { // keep writes atomic: the pipe at home may have other writers
+	o := output{CommandIO: c, file: f, readPipe: sys.Read}
+	exact := c.Request.Exact && f != c.Term // keep writes atomic: the pipe at home may have other writers
+	switch {
+	case c.journal != nil && exact:
+		o.readPipe = c.journal.Output(k).ReadWhole
+	case c.journal != nil:
+		o.readPipe = c.journal.Output(k).ReadPipe
+	case exact:
 		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
 			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
-			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, protocol.HeadSize+protocol.MaxData)
+			o.readPipe = sys.Sluice(sluice).Read
 		}
 	}
+	if exact {
+		buf = make([]byte, protocol.HeadSize+protocol.MaxData)
+	}
+	if data := c.unsent(k); len(data) > 0 {
+		c.Write(protocol.Frame(k, data...))
+	}
+	held := c.journal.State().ExitSent
+	if o.copy(k, buf, drained); held { // it may have been closed while no rexecd was running
+		c.Write(protocol.Frame(k))
+	}
+}
+
+// copy sends the output until it is closed. It calls drained when all data from before the exit has been sent.
+func (o output) copy(k protocol.Kind, buf []byte, drained func()) {
+	c, f := o.CommandIO, o.file
 	for late := false; ; {
 		n, err := o.read(buf[protocol.HeadSize:], late)
 		if n > 0 {
@@ -67,8 +88,8 @@ func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
 // output is a command's stdout or stderr.
 type output struct {
 	*CommandIO
-	file   *os.File
-	sluice *sys.Sluice // keeps small writes whole; may be nil
+	file     *os.File
+	readPipe func(fd int, b []byte) (int, error)
 }
 
 // read waits for data. late means that the command's exit has been reported.
@@ -93,14 +114,11 @@ func (o output) read(b []byte, late bool) (n int, err error) {
 }
 
 func (o output) readNow(fd int, b []byte) (n int, err error) {
-	switch {
-	case o.file == o.Term:
-		n, _, err = o.User.readNow(fd, b)
-		return n, err
-	case o.sluice != nil:
-		return o.sluice.Read(fd, b)
+	if o.file != o.Term {
+		return o.readPipe(fd, b)
 	}
-	return sys.Read(fd, b)
+	n, _, err = o.User.readNow(fd, b)
+	return n, err
 }
 
 // awaitExited waits until the exit has been reported, so that later output follows that report.

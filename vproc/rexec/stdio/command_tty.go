@@ -22,6 +22,10 @@ type CommandTTY struct {
 	drained       chan struct{} // closed when all output from before the exit has been sent
 }
 
+func newCommandTTY(master, slave *os.File) *CommandTTY {
+	return &CommandTTY{Master: master, Slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
+}
+
 func (c *CommandIO) openTTY() error {
 	modes := c.Request.TTY.Term
 	modes.Lflag |= unix.EXTPROC
@@ -29,7 +33,7 @@ func (c *CommandIO) openTTY() error {
 	u, slave, err := c.Terminals.open(c, &modes, true)
 	if err == nil {
 		c.User = u
-		c.TTY = &CommandTTY{Master: u.master, Slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
+		c.TTY = newCommandTTY(u.master, slave)
 	}
 	return err
 }
@@ -56,19 +60,26 @@ func (t *CommandTTY) SetPending(keys bool) {
 func (c *CommandIO) pumpTTY() {
 	t := c.TTY
 	defer close(t.drained)
-	buf := make([]byte, protocol.HeadSize+firstBuffer)
+	if packet := c.unsent(protocol.KindTTYOutput); len(packet) > 0 {
+		c.sendPacket(packet)
+	}
+	buf := make([]byte, 1+firstBuffer)
 	for {
-		n, err := c.User.read(buf[protocol.HeadSize-1:], c.ended, c.Done) // a packet: type byte, then data
+		n, err := c.User.read(buf, c.ended, c.Done)
 		if err != nil || n == 0 {
 			return
 		}
-		switch what := buf[protocol.HeadSize-1]; {
-		case what == unix.TIOCPKT_DATA && n > 1:
-			protocol.PutHead(buf, protocol.KindTTYOutput, n-1)
-			c.Write(buf[:protocol.HeadSize+n-1])
-		case what&pty.PacketModes != 0:
-			c.sendModes()
-		}
+		c.sendPacket(buf[:n])
+	}
+}
+
+// sendPacket forwards a packet from the terminal: a type byte, then data.
+func (c *CommandIO) sendPacket(packet []byte) {
+	switch what := packet[0]; {
+	case what == unix.TIOCPKT_DATA && len(packet) > 1:
+		c.Write(protocol.Frame(protocol.KindTTYOutput, packet[1:]...))
+	case what&pty.PacketModes != 0:
+		c.sendModes()
 	}
 }
 

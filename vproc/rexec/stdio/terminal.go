@@ -15,6 +15,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -40,9 +41,10 @@ type terminalOwner struct {
 // TerminalUser is one command's share of a terminal.
 type TerminalUser struct {
 	*terminal
-	master  *os.File // the command's own descriptor
-	group   int32    // the command's process group on its home node
-	packets bool     // the command reads in packet mode; see CommandTTY
+	master  *os.File         // the command's own descriptor
+	group   int32            // the command's process group on its home node
+	packets bool             // the command reads in packet mode; see CommandTTY
+	journal *persist.Journal // may be nil
 
 	// State saved while another command is the reader.
 	modes      unix.Termios
@@ -98,6 +100,7 @@ func (tt *TerminalTable) open(c *CommandIO, modes *api.Term, packets bool) (u *T
 	} else if u.reader.group != u.group {
 		u.foreground = u.group
 	}
+	u.save()
 	return u, slave, nil
 }
 
@@ -159,6 +162,7 @@ func (u *TerminalUser) Activate() (group int32) {
 		u.becomeReader()
 	}
 	group, u.foreground = u.foreground, 0
+	u.save()
 	return group
 }
 
@@ -187,7 +191,14 @@ func (u *TerminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, e
 	if u.reader != u {
 		return 0, u.changed, nil
 	}
-	n, err = sys.Read(fd, b)
+	switch {
+	case u.journal == nil:
+		n, err = sys.Read(fd, b)
+	case u.packets:
+		n, err = u.journal.Output(protocol.KindTTYOutput).ReadTerminal(fd, b)
+	default:
+		n, err = u.journal.Output(protocol.KindStdout).ReadTerminal(fd, b)
+	}
 	return max(n, 0), nil, err
 }
 
@@ -228,6 +239,7 @@ func (u *TerminalUser) leave(must bool) (others bool) {
 		u.reader = nil
 	}
 	u.users = rest
+	u.save()
 	return len(rest) > 0
 }
 

@@ -1,0 +1,237 @@
+package rexec
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/standin"
+)
+
+// commandInfo is the constant part of a command's journal.
+type commandInfo struct {
+	From     id.Node
+	PID      int32
+	Request  protocol.Request // without the arguments and the environment
+	Identity proc.Place
+	Migrated bool
+	Children []proc.Place
+	Pipes    [3]uint64
+}
+
+// startJournal lets the next rexecd resume the command, unless the command needs state that ends with this one.
+func (c *command) startJournal() {
+	r := c.runner
+	stream, resumable := c.conn.(resumableLink)
+	if !resumable || r.shelf == nil || c.relayed || c.locks.ended != nil {
+		return
+	}
+	r.mu.Lock()
+	info := commandInfo{From: c.from, PID: c.p.pid, Request: *c.req, Identity: c.identity,
+		Migrated: c.committed != nil, Children: c.family.Children, Pipes: c.io.Pipes}
+	r.mu.Unlock()
+	spec := &info.Request.Spec
+	*spec = proc.Spec{Argv: spec.Argv[:1], UID: spec.UID, GID: spec.GID, Place: spec.Place}
+	var j *persist.Journal
+	description, err := json.Marshal(&info)
+	if err == nil {
+		j, err = c.io.CreateJournal(description, c.p.pidfd)
+	}
+	if err == nil {
+		sent := stream.Record(j)
+		r.mu.Lock()
+		c.journal = j
+		j.Update(func(s *persist.State) { s.Sent, s.Session = sent, c.req.Session })
+		r.mu.Unlock()
+		err = j.Store(r.shelf)
+	}
+	if err != nil {
+		r.log.Warn("cannot store a command's journal; it will not survive a rexecd crash",
+			"op", "rexec", "pid", c.p.pid, "err", err)
+	}
+}
+
+// noteArrival prevents the recovery of a parent and its ancestors until done is called. A crash kills the copy of an
+// arriving child, and the parent would take that for the child's exit.
+func (r *commandRunner) noteArrival(parent int32) (done func()) {
+	var journals []*persist.Journal
+	for pid := parent; pid > 1; {
+		if c := r.sessions.placed(pid); c != nil {
+			journals = append(journals, c.journal)
+		}
+		own, _ := proc.RelativesOf(pid)
+		pid = own.Parent
+	}
+	add := func(n int) {
+		for _, j := range journals {
+			j.Update(func(s *persist.State) { s.Arrivals += n })
+		}
+	}
+	add(1)
+	return func() { add(-1) }
+}
+
+// recoverCommands resumes the commands of the previous rexecd that have a usable journal, and hangs up the others.
+func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
+	if r.shelf, err = keeper.NewShelf(); err != nil {
+		return err
+	}
+	var commands []*command
+	var placed []standin.Survivor
+	resumed, misled := map[int32]bool{}, r.procs.ancestorsOfIntermediates()
+	err = keep.Replace("commands", r.shelf, func(set []*os.File) {
+		c, err := r.load(set, misled)
+		if err != nil {
+			r.log.Warn("cannot resume a command of the previous rexecd", "op", "rexec", "err", err)
+			stdio.CloseAll(set...)
+			return
+		}
+		commands, resumed[c.p.pid] = append(commands, c), true
+		if c.identity.PID != 0 && !c.journal.State().Exited {
+			placed = append(placed, standin.Survivor{Place: c.identity, Children: c.family.Children})
+		}
+	})
+	if err != nil {
+		r.log.Warn("cannot store command journals; commands will not survive a rexecd crash",
+			"op", "rexec", "err", err)
+	}
+	if r.c.Places != nil {
+		r.c.Places.Adopt(placed)
+		defer r.c.Places.Start() // its reports must find the processes in the table
+	}
+	r.procs.hangUpInherited(resumed)
+	if len(commands) > 0 && r.c.Freezer != nil {
+		r.procs.lease.expectRenewal(protocol.GraceTimeout)
+	}
+	for _, c := range commands {
+		c.restoreProcess()
+		r.tasks.Go(c.serveRecovered)
+	}
+	return nil
+}
+
+// load restores a command from its stored files, unless its PID is in misled. serveRecovered must follow.
+func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command, err error) {
+	j, description, err := persist.Open(set)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			j.Close()
+		}
+	}()
+	var info commandInfo
+	state := j.State()
+	switch err := json.Unmarshal(description, &info); {
+	case err != nil:
+		return nil, err
+	case state.Obstacle() != "":
+		return nil, errors.New(state.Obstacle())
+	case misled[info.PID]:
+		return nil, errors.New("the surrogate of one of its descendants is lost")
+	}
+	info.Request.Session = state.Session
+	c := r.newCommand(info.From, &info.Request)
+	c.restore(j, &info, &state)
+	if err = c.io.Recover(j); err == nil {
+		err = j.Store(r.shelf)
+	}
+	if err == nil {
+		if f := r.enter(r.ctx, c, c.from, &r.commands); f != nil {
+			err = f
+		}
+	}
+	if err != nil {
+		c.io.Close()
+		return nil, err
+	}
+	r.sessions.registerStream(c, resume.Recover(j, state.Received, state.Sent))
+	return c, nil
+}
+
+// restore sets the fields of a new command from its journal.
+func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.State) {
+	c.journal, c.identity, c.family.Children, c.io.Pipes = j, info.Identity, info.Children, info.Pipes
+	if info.Migrated {
+		c.committed = make(chan bool, 1)
+		c.io.ExpectReturnedInput()
+	}
+	c.p = newProcess(info.PID, j.Files()[persist.Pidfd])
+	c.p.guest, c.p.group, c.p.session = c.from != 0, c.identity.Group, sessionDigest(state.Session.Token)
+	c.canKeepLink.Store(state.CanKeepLink)
+	c.exitSent.Store(state.ExitSent)
+	c.stops.Store(uint32(state.Job.LastStop))
+	c.running.Store(!state.Job.Stopped)
+	c.lastContinue.Store(uint32(state.Job.LastContinue))
+	c.background = state.Job.Background
+}
+
+// restoreProcess adds the process to the table, and makes up for the events that the previous rexecd did not report.
+func (c *command) restoreProcess() {
+	switch state := c.journal.State(); {
+	case state.Exited:
+		c.p.used = state.Used
+		c.p.post(state.Status)
+		return
+	case !c.p.alive():
+		defer c.others.Go(c.recoverExit)
+	case c.io.Control == nil:
+		c.recheck = time.After(protocol.GraceTimeout) // queued reports come first
+	}
+	if c.identity.PID != 0 {
+		c.runner.nodeLink.setPlaced(c.p.pid, true)
+	}
+	c.runner.procs.attach(c.p)
+}
+
+// recoverStop reports a stop or continuation whose report the previous rexecd took. It returns whether the process is
+// stopped; was is what the caller knows.
+func (c *command) recoverStop(was bool) bool {
+	stopped := protocol.IsStopped(c.p.pid)
+	if stopped && !was {
+		c.reportStop(byte(unix.SIGSTOP), byte(c.lastContinue.Load()))
+	} else if !stopped && was {
+		c.reportContinue()
+	}
+	return stopped
+}
+
+// recoverExit ends a command whose process was reaped before this rexecd started. The report of that is usually still
+// queued. If the previous rexecd took it, the pidfd has the status (Linux 6.15).
+func (c *command) recoverExit() {
+	procs, info := c.runner.procs, unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+	err := sys.Control(c.p.pidfd, func(fd int) error { return unix.IoctlPidfdInfo(fd, &info) })
+	known, patience := err == nil && info.Mask&unix.PIDFD_INFO_EXIT != 0, protocol.CloseTimeout
+	if known {
+		patience = protocol.GraceTimeout // only the report has the resource usage
+	}
+	if !poll.Until(c.linked, patience, func() bool { return !procs.has(c.p) }) && !known {
+		c.fail(protocol.Failf(errno.Unavailable, c.runner.c.Node,
+			"%s has ended, but its exit status was lost when rexecd restarted", c.req.Name()))
+		<-c.done
+	}
+	if procs.has(c.p) {
+		procs.report(proc.Exit{PID: c.p.pid, Status: unix.WaitStatus(info.Exit_code)})
+	}
+}
+
+// serveRecovered serves a command of the previous rexecd until it ends.
+func (c *command) serveRecovered() {
+	defer c.runner.leave(c, &c.runner.commands)
+	defer c.runner.sessions.unbind(c)
+	c.serve()
+}

@@ -1,0 +1,144 @@
+package persist
+
+import (
+	"encoding/binary"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/usage"
+)
+
+// firstRealTime is the lowest signal that the kernel queues instead of merging.
+const firstRealTime = 32
+
+// State is the part of a command's state that changes. It has no pointers, because it is in shared memory.
+type State struct {
+	Received, Sent uint64 // byte offsets in the stream
+	Session        protocol.Session
+
+	Input    Input
+	Job      Job
+	Terminal Terminal
+
+	Exited, ExitSent bool
+	Status           unix.WaitStatus // valid with Exited, like Used
+	Used             usage.Usage
+
+	CanKeepLink   bool // see protocol.KindMigrationAck
+	Migrating     bool // the caller was told of a migration that has not been aborted
+	Arrivals      int  // number of descendants whose uncommitted copies are on this node
+	SignalsQueued bool // rexecd holds signals that exceed RLIMIT_SIGPENDING
+
+	failed    bool                // KindError was sent
+	readsSent [outputCount]uint64 // for each output, the number of the last read that was sent
+	frame     [64]byte            // the control frame that is being handled
+	frameSize int                 // 0 if there is none; -1 if it must not be handled twice
+}
+
+// Input describes the command's standard input. The counts are bytes.
+type Input struct {
+	Acked            uint64 // reported to the caller as consumed
+	Ended, Delivered bool   // EOF was received; EOF was typed on the terminal
+
+	received uint64
+	staged   uint64 // written to the staging pipe
+	filling  bool   // the staging pipe holds only data that staged does not count
+}
+
+// Job is the command's job control state.
+type Job struct {
+	Stopped      bool // as last reported to the caller
+	LastStop     byte // the sequence number in the last KindStopped
+	LastContinue byte // the sequence number in the last KindContinue
+	Background   bool // see protocol.KindTTYBackground
+	Keys         bool // see protocol.KindTTYKeys
+}
+
+// Terminal is the command's share of a terminal; see stdio.TerminalUser.
+type Terminal struct {
+	Session      int32 // 0 for a private terminal
+	User, Reader bool
+	Foreground   int32
+	Modes        unix.Termios
+}
+
+// Obstacle returns the reason why the command cannot be resumed from this state, or "" if it can.
+func (s *State) Obstacle() string {
+	switch {
+	case s.failed:
+		return "its caller was told that it has failed"
+	case s.Migrating || s.Arrivals > 0:
+		return "it or a descendant was migrating"
+	case s.SignalsQueued || s.frameSize < 0:
+		return "a real-time signal or terminal input was being delivered"
+	}
+	return ""
+}
+
+// Unhandled returns the control frame that may not have been handled, or nil.
+func (s *State) Unhandled() []byte {
+	if s.frameSize <= 0 {
+		return nil
+	}
+	return s.frame[:s.frameSize]
+}
+
+// Handled records that the last frame has taken effect.
+func (s *State) Handled() { s.frameSize = 0 }
+
+// noteReceived applies a frame from the caller.
+func (s *State) noteReceived(frame []byte) {
+	k, data := protocol.Kind(frame[0]), frame[protocol.HeadSize:]
+	s.Received += uint64(len(frame))
+	switch {
+	case k == protocol.KindStdin:
+		if !s.Input.Ended {
+			s.Input.received += uint64(len(data))
+		}
+		return
+	case k == protocol.KindStdinEOF:
+		s.Input.Ended = true
+	case k == protocol.KindContinue && len(data) == 2:
+		s.Job.LastContinue = data[1]
+	case k == protocol.KindTTYBackground && len(data) == 1:
+		s.Job.Background = data[0] != 0
+	case k == protocol.KindTTYKeys && len(data) == 1:
+		s.Job.Keys = data[0] != 0
+	case k == protocol.KindMigrationAck && len(data) == 1:
+		s.CanKeepLink = true
+	}
+	if s.frameSize = copy(s.frame[:], frame); s.frameSize < len(frame) || !repeatable(k, data) {
+		s.frameSize = -1
+	}
+}
+
+// repeatable reports whether a control frame may be handled twice. Programs cannot rely on counting standard signals.
+func repeatable(k protocol.Kind, data []byte) bool {
+	if k == protocol.KindInfo {
+		info, ok := protocol.DecodeInfo(data)
+		return !ok || info.Signal < firstRealTime
+	}
+	return k != protocol.KindTTYInput
+}
+
+// noteSent applies a frame to the caller.
+func (s *State) noteSent(frame []byte) {
+	s.Sent += uint64(len(frame))
+	switch k, data := protocol.Kind(frame[0]), frame[protocol.HeadSize:]; {
+	case k == protocol.KindCredit && len(data) == 4:
+		s.Input.Acked += uint64(binary.BigEndian.Uint32(data))
+	case k == protocol.KindCredit && len(data) == 8:
+		s.Input.Acked = binary.BigEndian.Uint64(data)
+	case k == protocol.KindStopped:
+		s.Job.Stopped, s.Job.LastStop = true, data[1]
+	case k == protocol.KindContinued:
+		s.Job.Stopped = false
+	case k == protocol.KindTTYWanted:
+		s.Job.Keys = false
+	case k == protocol.KindExit:
+		s.ExitSent = true
+	case k == protocol.KindError:
+		s.failed = true
+	}
+}
