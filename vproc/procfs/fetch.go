@@ -88,16 +88,16 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 	} else if req.GetPath() == files[fileContext].name {
 		return &FetchReply{Data: contextOf(f.dir, id.PID(req.GetPid()), f.self)}, nil
 	}
+	also, ok := alsoOf(req)
+	if !ok {
+		return nil, errno.New(errno.Invalid, "read /proc", 0, "too many processes in one request: %d",
+			len(req.GetAlso()))
+	}
 	select {
 	case f.slots <- struct{}{}:
 	default:
 		return nil, errno.New(errno.Full, "read /proc", 0,
 			"%d reads are already in progress; a process may be blocking them", maxFetches)
-	}
-	also, ok := alsoOf(req)
-	if !ok {
-		return nil, errno.New(errno.Invalid, "read /proc", 0, "too many processes in one request: %d",
-			len(req.GetAlso()))
 	}
 	read := make(chan *FetchReply, 1+len(also)) // so that it waits for nobody
 	go func() {                                 // reading cannot be interrupted; the slot is held as long as it lasts
