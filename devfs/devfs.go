@@ -52,7 +52,7 @@ type Devices struct {
 	names    *names
 	listings listings
 	buffers  remote.Buffers
-	requests rate.Places[uint32]
+	requests rate.Quota
 	hasCUSE  func() bool
 	nbd      func() *nbd.Driver // nil if there is none
 	left     []leftover
@@ -295,11 +295,7 @@ func (c *channel) close() {
 // serve has each request handled in a goroutine of its own. What a handler does not answer gets its error.
 func (d *Devices) serve(ctx context.Context, c *channel, handle func(*channel, *fuse.Request) error) error {
 	return c.conn.ServeInline(ctx, func(r *fuse.Request) {
-		each := maxOfUser
-		if r.UID == 0 {
-			each = maxRequests
-		}
-		if d.requests.Take(r.UID, maxRequests, each) {
+		if d.requests.Take(r.UID, maxRequests, maxOfUser) {
 			defer d.requests.Give(r.UID)
 		} else if r.Op != fuse.Release {
 			r.Error(unix.EAGAIN)

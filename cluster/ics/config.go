@@ -77,7 +77,7 @@ type Limits struct {
 	Joins             int           // join conversations at once; 16
 	QueueMessages     int           // ssi-raft queue per peer; 4096
 	QueueBytes        int           // ssi-raft queue per peer; 16 MiB
-	StreamsPerPeer    int           // bulk streams per peer, each way; 256
+	StreamsPerPeer    int           // bulk streams per peer, each way; 512
 	BulkProcs         int           // bulk streams worked on at once; GOMAXPROCS-3, at least 1
 	CallsPerConn      int           // calls in progress per connection; 1024
 }
@@ -107,7 +107,7 @@ func (l Limits) withDefaults() Limits {
 		Joins:             cmp.Or(l.Joins, 16),
 		QueueMessages:     cmp.Or(l.QueueMessages, 4096),
 		QueueBytes:        cmp.Or(l.QueueBytes, 16<<20),
-		StreamsPerPeer:    cmp.Or(l.StreamsPerPeer, 256),
+		StreamsPerPeer:    cmp.Or(l.StreamsPerPeer, 512),
 		BulkProcs:         cmp.Or(l.BulkProcs, max(1, runtime.GOMAXPROCS(0)-3)),
 		CallsPerConn:      cmp.Or(l.CallsPerConn, 1024),
 	}

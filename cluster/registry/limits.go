@@ -34,8 +34,8 @@ const (
 	// MaxEventBytes is how many bytes they may have.
 	MaxEventBytes = 8 << 20
 
-	// MaxWatches is how many watches a Hub serves.
-	MaxWatches = 1024
+	// MaxWatches is how many watches a Hub serves. It exceeds api.MaxConns, so users cannot take them all.
+	MaxWatches = 2048
 	// MaxQueue is how many events wait for one watcher before it is cut off.
 	MaxQueue = MaxEvents
 )

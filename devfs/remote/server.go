@@ -48,7 +48,7 @@ type Server struct {
 	c       Config
 	buffers Buffers
 	threads chan struct{}
-	users   rate.Places[uint32]
+	users   rate.Quota
 	running chan struct{} // closed when ctx is set
 	ctx     context.Context
 	wg      sync.WaitGroup

@@ -162,11 +162,7 @@ func (x *session) begin(files []*os.File) (err error) {
 	if err == nil {
 		err = x.keep()
 	}
-	user, each := x.state.Open.GetCaller().GetUser(), maxOfUser
-	if user == 0 {
-		each = maxSessions
-	}
-	if err == nil && !x.s.users.Take(user, maxSessions, each) {
+	if err == nil && !x.s.users.Take(x.state.Open.GetCaller().GetUser(), maxSessions, maxOfUser) {
 		err = unix.ENFILE
 	}
 	if err != nil {

@@ -16,6 +16,8 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
+	"ssi/internal/sys"
 )
 
 // closeTimeout is how long Close lets callers take to read their last reply.
@@ -116,7 +118,8 @@ type Server struct {
 	own      proc.Own
 
 	mu    sync.Mutex
-	conns map[*net.UnixConn]struct{}
+	conns map[*net.UnixConn]uint32 // the user of each
+	users rate.Shares
 	done  bool
 
 	wg     sync.WaitGroup
@@ -127,7 +130,7 @@ type Server struct {
 // NewServer makes a server with the methods of org.varlink.service alone.
 func NewServer(log *slog.Logger) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Server{log: log, handlers: map[string]Handler{}, conns: map[*net.UnixConn]struct{}{}, ctx: ctx,
+	s := &Server{log: log, handlers: map[string]Handler{}, conns: map[*net.UnixConn]uint32{}, ctx: ctx,
 		cancel: cancel}
 	s.handleService()
 	return s
@@ -171,19 +174,29 @@ func (s *Server) Serve(l *net.UnixListener) error {
 }
 
 func (s *Server) add(conn *net.UnixConn) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.done || len(s.conns) >= MaxConns {
-		s.log.Warn("local connection refused", "open", len(s.conns), "limit", MaxConns)
+	var peer *unix.Ucred
+	if err := sys.Control(conn, func(fd int) (err error) {
+		peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		return err
+	}); err != nil {
+		s.log.Warn("local connection refused", "op", "peer credentials", "err", err)
 		return false
 	}
-	s.conns[conn] = struct{}{}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.done || !s.users.Allows(peer.Uid, MaxConns) {
+		s.log.Warn("local connection refused", "uid", peer.Uid, "open", len(s.conns), "limit", MaxConns)
+		return false
+	}
+	s.conns[conn] = peer.Uid
+	s.users.Add(peer.Uid)
 	s.wg.Add(1) // with the lock, so that Close waits for it or it is refused
 	return true
 }
 
 func (s *Server) remove(conn *net.UnixConn) {
 	s.mu.Lock()
+	s.users.Remove(s.conns[conn])
 	delete(s.conns, conn)
 	s.mu.Unlock()
 	_ = conn.Close()

@@ -36,8 +36,8 @@ const (
 
 	// MaxMessage is the size limit of one message in bytes.
 	MaxMessage = 8 << 20
-	// MaxConns is how many connections the server serves at once.
-	MaxConns = 1024
+	// MaxConns is how many connections the server serves at once. Each user has a share (rate.Shares).
+	MaxConns = 1536
 	// WriteTimeout is how long the server waits for a caller that does not
 	// read its replies.
 	WriteTimeout = 10 * time.Second

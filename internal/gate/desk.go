@@ -59,7 +59,7 @@ type Desk struct {
 	free     chan int
 	handlers map[int]func(context.Context, *Call)
 	relief   *relief.Watch
-	users    rate.Places[uint32]
+	users    rate.Quota
 	alarms   alarms
 	wg       sync.WaitGroup
 	another  func() // has one more goroutine read

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"strconv"
 	"time"
@@ -130,11 +129,8 @@ func (c *Call) Aside() {
 // ends with ctx, and with the cause ErrInterrupted when the caller has a signal, is to stop, or is gone. end must be
 // called. The error is ENOMEM if too many calls of that user wait.
 func (c *Call) Wait(ctx context.Context, uid uint32) (_ context.Context, end func(), e unix.Errno) {
-	d, each := c.desk, deskUserCalls
-	if uid == 0 {
-		each = math.MaxInt
-	}
-	if !d.users.Take(uid, deskSlots-deskUserCalls, each) { // some slots stay for those who end a wait
+	d := c.desk
+	if !d.users.Take(uid, deskSlots-deskUserCalls, deskUserCalls) { // some slots stay for those who end a wait
 		return nil, nil, unix.ENOMEM
 	}
 	c.Aside()

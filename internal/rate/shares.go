@@ -9,11 +9,11 @@ type Shares struct {
 
 // Allows reports whether a user may take another of limit units.
 func (s *Shares) Allows(uid uint32, limit int) bool {
-	free := limit - s.total
+	free := Available(uid, limit) - s.total
 	if uid == 0 {
 		return free > 0
 	}
-	return s.held[uid] < 3*(free-limit/16)
+	return s.held[uid] < 3*free
 }
 
 // Add charges a unit to a user, even beyond the user's share.

@@ -35,7 +35,7 @@ type home struct {
 	dir   int // of mountQueues
 	shelf *keeper.Shelf
 	life  func(id.Node) context.Context
-	users rate.Places[uint32]
+	users rate.Quota
 
 	mu      sync.Mutex
 	handles map[string]*handle
@@ -92,7 +92,7 @@ func (s *home) inherit(files []*os.File) {
 // add makes a handle of q, or closes that. s.mu is held, as for all below.
 func (s *home) add(q queue, kept *Kept) unix.Errno {
 	h := &handle{queue: q, kept: kept, replies: map[uint64]*Reply{}}
-	if !take(&s.users, kept.User) {
+	if !s.users.Take(kept.User, maxOpen, maxUserOpen) {
 		s.close(q)
 		return unix.ENFILE
 	}
@@ -120,14 +120,6 @@ func (s *home) add(q queue, kept *Kept) unix.Errno {
 		}
 	})
 	return 0
-}
-
-// take takes the place of an open queue for a user.
-func take(p *rate.Places[uint32], user uint32) bool {
-	if user == 0 {
-		return p.Take(user, maxOpen, maxOpen)
-	}
-	return p.Take(user, maxOpen, maxUserOpen)
 }
 
 func (h *handle) node() id.Node { return id.Node(h.kept.Node) }

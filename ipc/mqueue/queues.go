@@ -41,7 +41,7 @@ type Queues struct {
 	home   *home
 	names  *names.Table
 	device uint64 // of the mirrors
-	users  rate.Places[uint32]
+	users  rate.Quota
 	ready  chan struct{} // closed when Run has what an earlier life has left
 	wg     sync.WaitGroup
 
@@ -194,7 +194,7 @@ func (q *Queues) add(m *mirror) error {
 	m.q, m.life, m.poked, m.changed = q, q.host.Life(m.home), make(chan struct{}, 1), make(chan struct{})
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.ctx.Err() != nil || !take(&q.users, m.user) {
+	if q.ctx.Err() != nil || !q.users.Take(m.user, maxOpen, maxUserOpen) {
 		return unix.ENFILE
 	}
 	if err := m.open(); err != nil {

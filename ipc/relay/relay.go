@@ -21,6 +21,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay/relaypb"
@@ -78,6 +79,7 @@ type Relay struct {
 	wg      sync.WaitGroup
 
 	mu     sync.Mutex
+	users  rate.Shares // counts links by the user who dialed
 	links  map[uint64]*Link
 	offers map[uint64]offer
 }
@@ -240,10 +242,11 @@ func (r *Relay) admit(l *Link) error {
 	switch {
 	case r.ctx.Err() != nil:
 		return unix.ECONNREFUSED
-	case len(r.links) >= maxLinks:
+	case !r.users.Allows(l.call.Who.EUID, maxLinks):
 		return unix.ENOBUFS
 	}
 	r.links[l.number] = l
+	r.users.Add(l.call.Who.EUID)
 	r.wg.Add(1)
 	l.release = context.AfterFunc(r.ctx, l.Close)
 	return nil
@@ -253,6 +256,7 @@ func (r *Relay) admit(l *Link) error {
 func (r *Relay) forget(l *Link) {
 	r.mu.Lock()
 	delete(r.links, l.number)
+	r.users.Remove(l.call.Who.EUID)
 	var left []int
 	maps.DeleteFunc(r.offers, func(_ uint64, o offer) bool {
 		if o.link == l {

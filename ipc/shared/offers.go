@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/rate"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -65,7 +66,7 @@ func look(rs rules, t tops, listeners map[uint32]*Listener, proxies map[uint32]b
 			v.taken[subject(name)] = true
 			switch announced := l != nil && usock.Abstract(name); {
 			case !k.serves && !announced, l.GetPrivate(), !rs.shares(name, announced), v.offers[name] != nil:
-			case len(v.offers) >= maxOffers, k.user != 0 && users[k.user] >= maxUserOffers:
+			case len(v.offers) >= rate.Available(k.user, maxOffers), k.user != 0 && users[k.user] >= maxUserOffers:
 				v.omitted++
 			default:
 				v.offers[name] = o

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/errno"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 )
 
@@ -26,6 +27,7 @@ type job struct {
 // deputy is a thread that makes the calls of others. It has a list for SEM_UNDO of its own.
 type deputy struct {
 	work   chan func()
+	user   uint32 // who is charged for it while it is taken
 	thread sys.Thread
 	who    *sys.Identity // that it has now; of its thread
 }
@@ -37,26 +39,28 @@ type deputies struct {
 	mu     sync.Mutex
 	idle   []*deputy
 	taken  int
+	users  rate.Shares
 	closed bool
 }
 
 // take is one that has nothing to undo. It must be given back.
-func (all *deputies) take() (*deputy, error) {
+func (all *deputies) take(user uint32) (*deputy, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	switch {
 	case all.closed:
 		return nil, errno.New(errno.Unavailable, "", 0, "iod is stopping")
-	case all.taken >= maxDeputies:
+	case !all.users.Allows(user, maxDeputies):
 		return nil, errno.New(errno.Full, "", 0, "%d processes of other nodes wait here or have SEM_UNDO", all.taken)
 	}
 	all.taken++
+	all.users.Add(user)
 	if last := len(all.idle) - 1; last >= 0 {
 		d := all.idle[last]
-		all.idle = all.idle[:last]
+		all.idle, d.user = all.idle[:last], user
 		return d, nil
 	}
-	d := &deputy{work: make(chan func())}
+	d := &deputy{work: make(chan func()), user: user}
 	all.wg.Go(func() { _ = sys.OnThread(d.serve) })
 	return d, nil
 }
@@ -64,6 +68,7 @@ func (all *deputies) take() (*deputy, error) {
 func (all *deputies) give(d *deputy) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
+	all.users.Remove(d.user)
 	if all.taken--; all.closed || len(all.idle) >= keptDeputies {
 		close(d.work)
 	} else {
@@ -90,7 +95,7 @@ func (all *deputies) close() {
 
 // run has any of them do a job.
 func (all *deputies) run(ctx context.Context, j job) (*Reply, error) {
-	d, err := all.take()
+	d, err := all.take(j.who.EUID)
 	if err != nil {
 		return nil, err
 	}

@@ -57,7 +57,7 @@ type process struct {
 
 // run does a job of a process that calls from a node.
 func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply, error) {
-	p, fresh, err := u.process(from, pid)
+	p, fresh, err := u.process(from, pid, j.who.EUID)
 	if err != nil {
 		return nil, err
 	} else if fresh {
@@ -90,7 +90,7 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 // keep serves api.MethodKeepUndo.
 func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, err error) {
 	for {
-		p, fresh, err := u.process(u.host.Self, of.PID)
+		p, fresh, err := u.process(u.host.Self, of.PID, 0) // a refusal would lose the adjustments
 		if err != nil {
 			return nil, err
 		}
@@ -173,7 +173,7 @@ func (p *process) take(ctx context.Context, patient bool) error {
 }
 
 // process is that of a PID. Of a fresh one the caller has the turn.
-func (u *undo) process(from id.Node, pid int32) (p *process, fresh bool, err error) {
+func (u *undo) process(from id.Node, pid int32, user uint32) (p *process, fresh bool, err error) {
 	key := processKey{id.PID(pid).Home(), pid}
 	if !key.origin.Valid() {
 		key.origin = from
@@ -187,7 +187,7 @@ func (u *undo) process(from id.Node, pid int32) (p *process, fresh bool, err err
 	if u.ctx.Err() != nil {
 		return nil, false, errno.New(errno.Unavailable, "", 0, "iod is stopping")
 	}
-	d, err := u.deputies.take()
+	d, err := u.deputies.take(user)
 	if err != nil {
 		return nil, false, err
 	}

@@ -23,3 +23,41 @@ for uid in 5001, 5002, 0:
     except OSError as e: print(len(held) - before > 8, errno.errorcode[e.errno])
 print(os.listdir("/dev/shm"))'`), "True ENFILE\nTrue ENFILE\nTrue ENFILE\n['started']")
 }
+
+// TestCommandShares: a user who starts remote commands until that fails leaves room for another user and for root.
+func TestCommandShares(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.Expect(nil, `/usr/bin/python3 -c '
+import subprocess as sp
+def start(uid):
+    p = sp.Popen(["onnode", "2", "sh", "-c", "echo ok; exec cat"], user=uid, stdin=sp.PIPE, stdout=sp.PIPE,
+                 stderr=sp.STDOUT, text=True)
+    started.append(p)
+    return p.stdout.readline().strip()
+started = []
+while (answer := start(5001)) == "ok": pass
+print(len(started) - 1, answer, start(5002), start(0), sep="\n")
+for p in started: p.communicate()
+print(start(5001))'`, "^270\n.*user 5001 has too many.*\nok\nok\nok\n$")
+}
+
+// TestConnectionShares: a user who connects to the node daemon until that fails leaves room for another user and for
+// root.
+func TestConnectionShares(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 1, harness.WithProfile("wan"))
+	c.Expect(nil, `ulimit -n 4096; /usr/bin/python3 -c '
+import os, socket
+def served():
+    held.append(s := socket.socket(socket.AF_UNIX))
+    s.connect("/run/ssi/ssi.sock")
+    try: s.send(b"{\"method\":\"org.varlink.service.GetInfo\"}\0"); return s.recv(1)
+    except ConnectionError: return False
+held = []
+for uid, least in (5001, 1024), (5002, 200), (0, 96):
+    before = len(held)
+    os.seteuid(0), os.seteuid(uid)
+    while served(): pass
+    print(len(held) - before > least)'`, "^True\nTrue\nTrue\n$")
+}

@@ -17,6 +17,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
@@ -26,7 +27,7 @@ import (
 )
 
 // maxMigrations is the maximum number of concurrent migrations from a node. A group counts as one.
-const maxMigrations = 16
+const maxMigrations = 24
 
 // CoordinatorConfig configures a Coordinator.
 type CoordinatorConfig struct {
@@ -53,7 +54,7 @@ type CoordinatorConfig struct {
 type Coordinator struct {
 	lifetime  context.Context
 	c         CoordinatorConfig
-	active    int             // number of groups that are migrating away
+	active    rate.Shares     // counts the groups that are migrating away, by requester
 	migrating map[id.PID]bool // the processes in those groups
 }
 
@@ -208,14 +209,14 @@ func (co *Coordinator) begin(g group) error {
 	if i := slices.IndexFunc(g, func(m *source) bool { return co.migrating[m.PID] }); i >= 0 {
 		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is already being migrated"))
 	}
-	if co.active >= maxMigrations {
-		return errno.New(errno.Full, "", co.c.Node, "the limit of %d concurrent migrations is reached; try again",
-			maxMigrations)
+	if uid := g[0].By.UID; !co.active.Allows(uid, maxMigrations) {
+		return errno.New(errno.Full, "", co.c.Node,
+			"the limit of concurrent migrations is reached for user %d; try again", uid)
 	}
 	for _, m := range g {
 		co.migrating[m.PID] = true
 	}
-	co.active++
+	co.active.Add(g[0].By.UID)
 	return nil
 }
 
@@ -241,5 +242,5 @@ func (co *Coordinator) end(g group) {
 	for _, m := range g {
 		delete(co.migrating, m.PID)
 	}
-	co.active--
+	co.active.Remove(g[0].By.UID)
 }

@@ -45,7 +45,7 @@ type tree struct {
 	wg         sync.WaitGroup
 	ctx        context.Context // of the requests that wait
 
-	slow rate.Places[uint32] // requests that wait, by user
+	slow rate.Quota // requests that wait, by user
 
 	mu        sync.Mutex
 	statics   map[uint64]string // names of kindStatic
@@ -100,11 +100,8 @@ func (t *tree) handle(r *fuse.Request) {
 
 // wait runs f, which answers r, in a goroutine of its own.
 func (t *tree) wait(r *fuse.Request, f func(ctx context.Context)) {
-	uid, most := r.UID, maxSlowUser
-	if uid == 0 {
-		most = maxSlow
-	}
-	if !t.slow.Take(uid, maxSlow, most) {
+	uid := r.UID
+	if !t.slow.Take(uid, maxSlow, maxSlowUser) {
 		r.Error(unix.EAGAIN)
 		return
 	}

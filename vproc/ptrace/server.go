@@ -60,8 +60,8 @@ type Server struct {
 
 	mu      sync.Mutex
 	closed  bool
-	callers map[int32]bool      // processes whose call is under way
-	users   rate.Places[uint32] // and their real users
+	callers map[int32]bool // processes whose call is under way
+	users   rate.Quota     // and their real users
 }
 
 // New makes a Server. The caller must close it.
@@ -116,11 +116,7 @@ func (s *Server) add() bool {
 func (s *Server) enter(c *call.Caller) unix.Errno {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	most := userCalls
-	if c.UID == 0 {
-		most = maxCalls
-	}
-	if s.closed || s.callers[c.PID] || !s.users.Take(c.UID, maxCalls, most) {
+	if s.closed || s.callers[c.PID] || !s.users.Take(c.UID, maxCalls, userCalls) {
 		return unix.EAGAIN
 	}
 	s.callers[c.PID] = true

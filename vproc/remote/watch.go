@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/internal/id"
+	"ssi/internal/rate"
 	"ssi/internal/retry"
 )
 
@@ -115,7 +116,7 @@ func (f *files) add(user uint32, t target, n id.Node, nonblock bool) (*os.File, 
 
 // full tells why there is no room for one more of a user; f.mu is held.
 func (f *files) full(user uint32) error {
-	if len(f.entries) >= maxFiles {
+	if len(f.entries) >= rate.Available(user, maxFiles) {
 		return unix.ENFILE
 	}
 	if user == 0 {

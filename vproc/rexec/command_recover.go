@@ -151,7 +151,7 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 		err = j.Store(r.shelf)
 	}
 	if err == nil {
-		if f := r.enter(r.ctx, c, c.from, &r.commands); f != nil {
+		if f := r.admit(c); f != nil {
 			err = f
 		}
 	}
@@ -231,7 +231,7 @@ func (c *command) recoverExit() {
 
 // serveRecovered serves a command of the previous rexecd until it ends.
 func (c *command) serveRecovered() {
-	defer c.runner.leave(c, &c.runner.commands)
+	defer c.runner.dismiss(c)
 	defer c.runner.sessions.unbind(c)
 	c.serve()
 }

@@ -31,6 +31,7 @@ type commandRunner struct {
 	terminals *stdio.TerminalTable
 	shelf     *keeper.Shelf // stores the journals; set by recoverCommands
 	commands  int           // number of running commands
+	shares    commandShares
 
 	lockHolders map[[protocol.TokenSize]byte]chan struct{} // reservations.ended by endToken
 }
@@ -68,9 +69,9 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 	}
 	defer func() { _ = c.conn.Close() }()
 	defer r.sessions.unbind(c)
-	f := r.enter(r.ctx, c, from, &r.commands)
+	f := r.admit(c)
 	if f == nil {
-		defer r.leave(c, &r.commands)
+		defer r.dismiss(c)
 		if f = c.reserveInherited(); f == nil {
 			f = c.start(r.ctx)
 		}

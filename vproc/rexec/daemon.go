@@ -17,6 +17,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 	"ssi/internal/wire"
 	"ssi/vproc/migrate"
 	"ssi/vproc/rexec/protocol"
@@ -102,6 +103,7 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
+		shares:    commandShares{byPeer: map[id.Node]*rate.Shares{}},
 		terminals: stdio.NewTerminalTable(&env.mu), lockHolders: map[[protocol.TokenSize]byte]chan struct{}{}}
 	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,

@@ -130,7 +130,7 @@
 //
 // # Limits
 //
-// The package allows MaxRunning commands and as many relays, proc.MaxSpec bytes of arguments and environment, and
+// The package allows maxCommands commands, MaxRunning relays, proc.MaxSpec bytes of arguments and environment, and
 // protocol.MaxData bytes per frame. It keeps up to maxIdle idle streams to each node. If an idle stream does not
 // respond within staleTimeout, the caller discards it and tries another.
 //

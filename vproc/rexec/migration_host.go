@@ -53,11 +53,11 @@ func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incom
 	c := h.newCommand(from, req)
 	c.identity, c.committed = place, make(chan bool, 1)
 	c.io.ExpectReturnedInput()
-	if f := h.enter(h.ctx, c, from, &h.commands); f != nil {
+	if f := h.admit(c); f != nil {
 		return nil, f
 	}
 	if h.sessions.register(c) == nil {
-		h.leave(c, &h.commands)
+		h.dismiss(c)
 		return nil, nil
 	}
 	return &incoming{command: c}, nil

@@ -223,7 +223,7 @@ func (in *incoming) Close() {
 	in.locks.abandon()
 	_ = in.conn.Close()
 	in.runner.sessions.unbind(in.command)
-	in.runner.leave(in.command, &in.runner.commands)
+	in.runner.dismiss(in.command)
 }
 
 // decide tells an arriving process whether the source has committed. The first answer counts.

@@ -16,7 +16,7 @@ import (
 )
 
 // MaxRunning limits the concurrent commands on a node and, separately, its relays.
-const MaxRunning = 1024
+const MaxRunning = 2048
 
 // Killer ends processes (vproc/spawn.Guests).
 type Killer interface {
