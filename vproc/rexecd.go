@@ -67,6 +67,9 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	if err := d.Serve(ctx, keep); err != nil {
 		return fail(err)
 	}
+	if _, err := os.Stat(keeper.EndMark); ctx.Err() != nil && err != nil && d.HasNodeDaemon() {
+		os.Exit(0) // this is no shutdown, so leave the commands and placeholders to the next rexecd
+	}
 	return 0
 }
 

@@ -219,6 +219,13 @@ func (d *Daemon) serve(conn net.Conn) {
 // Exited reports that a process has exited, stopped or continued. It does not block.
 func (d *Daemon) Exited(e proc.Exit) { d.procs.report(e) }
 
+// HasNodeDaemon reports whether the node daemon is connected. In a shutdown, it exits before rexecd.
+func (d *Daemon) HasNodeDaemon() bool {
+	d.nodeLink.mu.Lock()
+	defer d.nodeLink.mu.Unlock()
+	return d.nodeLink.conn != nil
+}
+
 // TellStandIn tells the node daemon whether a process is a placeholder. It does not block.
 func (d *Daemon) TellStandIn(pid int32, is bool) { d.nodeLink.setPlaceholder(pid, is) }
 
