@@ -118,6 +118,11 @@ func TestRexecdKilledJobControl(t *testing.T) {
 		key("\x03")
 		c.ExpectEqual("the status", s.Command("echo $?"), "130\n")
 	}
+	s.Type("onnode 2 sed -u s/x/piped:/ | cat\n")
+	c.WaitProcesses(2, "sed -u s/x/piped:/", 1)
+	ask("xe", "piped:e")
+	restartRexecd(c)
+	ask("xf", "piped:f")
 }
 
 // TestRexecdKilledWithoutLease: a restarted rexecd freezes its commands if the node daemon does not renew the lease.

@@ -71,6 +71,9 @@ func (c *CommandIO) Recover(j *persist.Journal) (err error) {
 		if c.User, err = c.Terminals.recover(c, master, &state.Terminal); err != nil {
 			return err
 		}
+		if c.TTY != nil {
+			c.TTY.name = c.User.name // a stored file has lost its name
+		}
 	}
 	if c.in != nil || c.Pipes[0] != 0 {
 		c.fed.written, c.Stdin.data = j.RecoverInput()

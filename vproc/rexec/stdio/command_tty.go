@@ -18,12 +18,14 @@ import (
 // sends input only while a process here waits for it.
 type CommandTTY struct {
 	Master, Slave *os.File // Slave stays open so that Master is not hung up
+	name          string   // the slave's path
 	keys          chan bool
 	drained       chan struct{} // closed when all output from before the exit has been sent
 }
 
 func newCommandTTY(master, slave *os.File) *CommandTTY {
-	return &CommandTTY{Master: master, Slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
+	return &CommandTTY{Master: master, Slave: slave, name: slave.Name(), keys: make(chan bool, 1),
+		drained: make(chan struct{})}
 }
 
 func (c *CommandIO) openTTY() error {

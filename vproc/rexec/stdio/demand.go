@@ -35,7 +35,7 @@ func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
 	}); err != nil || unread > 0 {
 		return false
 	}
-	look := readerScan{file: t.Slave.Name()}
+	look := readerScan{file: t.name}
 	if leader {
 		look.leader = strconv.Itoa(int(pid))
 	}
