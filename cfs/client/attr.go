@@ -31,6 +31,9 @@ func (q *request) answerAttr(n *inode, ttl time.Duration) unix.Errno {
 }
 
 func (q *request) getattr(n *inode) unix.Errno {
+	if q.awaitUnlinker(n); q.stopped() {
+		return errStopped
+	}
 	if q.ownThreads[q.PID] && n.hasAttr() {
 		return q.answerAttr(n, 0)
 	}
@@ -107,15 +110,12 @@ func (q *request) pushAttr(n *inode) unix.Errno {
 	return 0
 }
 
-// answerSetattr answers with the attributes of a held inode. The kernel takes their size when the caller runs again.
+// answerSetattr answers with the attributes of a held inode.
 func (q *request) answerSetattr(n *inode) unix.Errno {
 	if e := q.awaitResize(n); e != 0 {
 		return e
 	}
-	if n.extending = false; n.sizeStale || q.SetattrIn().Set&fuse.SetSize != 0 {
-		n.sizeStale, n.overshot, n.truncated, n.reportedSize = true, true, true, n.attr.Size
-	}
-	n.inCall, n.lastCaller = n.opens > 0 || n.sizeStale, q.PID
+	q.expectSize(n, q.SetattrIn().Set&fuse.SetSize != 0)
 	return q.answerAttr(n, 0)
 }
 

@@ -213,9 +213,9 @@ func (q *request) lookup(d *inode) unix.Errno {
 	n, e := q.find(d, q.Name)
 	var measured *inode
 	var size uint64
-	for e == 0 && n != nil && n != measured && n.sizeUnsettled() {
-		q.detach()
-		if measured, size = n, q.kernelSize(n); q.stopped() {
+	for e == 0 && n != nil && n != measured && (n.sizeUnsettled() || n.unlinker != 0) {
+		q.awaitUnlinker(n)
+		if measured, size = n, q.unchangedSize(n); q.stopped() {
 			return errStopped
 		}
 		if e = q.checkSession(); e == 0 {

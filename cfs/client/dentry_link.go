@@ -31,16 +31,6 @@ func (n *inode) applyDirChange(ch *change, now time.Time, subdirectories int) {
 	}
 }
 
-// dropLink updates the link count of a file after one of its names was removed.
-func (c *Client) dropLink(ch *change, n *inode) {
-	c.invalidateAttr(n)
-	if n.dir != nil {
-		n.attr.Nlink, n.dir.removalNotified = 0, true
-	} else if !ch.answered() {
-		n.attr.Nlink--
-	}
-}
-
 // releaseUnlinked returns the token of a file without links if disk space is low, so that the server frees it now.
 // Otherwise the space is freed only when the kernel forgets the inode, possibly after the program's next change. The
 // request must no longer need its tokens.
@@ -56,6 +46,7 @@ func (q *request) hardlink(d *inode) unix.Errno {
 	if n == nil || d.dir == nil {
 		return unix.ESTALE
 	}
+	q.noteCaller(n)
 	if e := q.holdAll(d.handle, n.handle); e != 0 {
 		return staleToENOENT(e)
 	}
@@ -65,8 +56,15 @@ func (q *request) hardlink(d *inode) unix.Errno {
 	} else {
 		e = q.addLink(d, n)
 	}
+	if e == 0 && n.resizing {
+		q.detach()
+		if q.sleepWhileResizing(n); q.stopped() {
+			return errStopped
+		}
+	}
 	if e == 0 {
 		n.linkable = false
+		q.expectSize(n, false)
 		q.Entry(q.namedEntry(d, q.Name, n))
 	}
 	return e
@@ -114,7 +112,7 @@ func (q *request) unlink(d *inode) unix.Errno {
 		return unix.ENOTDIR
 	}
 	r := &rpc.Request{Op: rpc.Unlink, File: n.handle, Dir: d.handle, Name: q.Name, Time: time.Now()}
-	ch, e := q.submit(r, n.dir == nil || n.dir.complete && n.dir.negative == len(n.dir.names))
+	ch, e := q.submitUnlink(r, n, n.dir == nil || n.dir.complete && n.dir.negative == len(n.dir.names))
 	if e == 0 {
 		q.removeDentry(d, q.Name)
 		d.applyDirChange(ch, r.Time, -n.subdirectories())

@@ -39,7 +39,8 @@ func (q *request) rename(d *inode) unix.Errno {
 		r.Other = other.handle
 	}
 	// Only the server knows whether a directory would become its own descendant.
-	ch, e := q.submit(r, n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0)
+	safe := n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0
+	ch, e := q.submitUnlink(r, other, safe)
 	if e != 0 {
 		return e
 	}

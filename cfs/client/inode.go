@@ -67,6 +67,7 @@ type inode struct {
 
 	caches
 	sizeState
+	nlinkState
 	overshootState
 	readerState
 	callState

@@ -119,15 +119,13 @@ func (q *request) lookupAlias(h rpc.Handle) unix.Errno {
 	if e := q.hold(n, token.Read); e != 0 {
 		return e
 	}
-	size, measured := uint64(0), n.sizeUnsettled()
-	if measured {
-		q.detach()
-		if size = q.kernelSize(n); q.stopped() {
-			return errStopped
-		}
+	q.awaitUnlinker(n)
+	size := q.unchangedSize(n)
+	if q.stopped() {
+		return errStopped
 	}
 	e := q.entry(n)
-	if e.EntryTTL = 0; measured && n.lookups > 1 {
+	if e.EntryTTL = 0; n.lookups > 1 {
 		e.Attr.Size = size
 	}
 	q.allowAttrCaching(n, e)

@@ -71,6 +71,7 @@ func (q *request) simulate(n *inode) unix.Errno {
 			return unix.ENOENT
 		case p.inode != nil && p.inode.id != 0:
 			e := q.entry(p.inode)
+			q.awaitUnlinker(p.inode)
 			e.EntryTTL, e.Attr.Size = 0, q.unchangedSize(p.inode)
 			if p.links != 0 {
 				e.Attr.Nlink = p.links
@@ -92,6 +93,7 @@ func (q *request) simulate(n *inode) unix.Errno {
 			if q.Op == fuse.Setattr {
 				return q.answerSetattr(n)
 			}
+			q.awaitUnlinker(n)
 			a = n.reportedAttr()
 			a.Size = q.unchangedSize(n)
 		}
@@ -116,15 +118,6 @@ func (q *request) simulate(n *inode) unix.Errno {
 		return unix.ESTALE
 	}
 	return 0
-}
-
-// unchangedSize returns the size for an answer that must not change the kernel's. It may release Client.mu.
-func (q *request) unchangedSize(n *inode) uint64 {
-	if !n.sizeUnsettled() {
-		return n.reportedAttr().Size
-	}
-	q.detach()
-	return q.kernelSize(n)
 }
 
 func (q *request) syntheticEntry(isDir bool) *fuse.Entry {

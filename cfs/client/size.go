@@ -57,6 +57,7 @@ func (n *inode) reportedAttr() fuse.Attr {
 	if n.sizeStale || n.sizeHidden {
 		a.Size = n.reportedSize
 	}
+	a.Nlink = max(a.Nlink, n.oldNlink)
 	if n.hidesBlocks() {
 		a.Blocks = 1
 	}
@@ -79,10 +80,28 @@ func (c *Client) kernelSize(n *inode) uint64 {
 	return size
 }
 
-// sizeUnsettled reports whether the kernel's size of an open file may differ from that of reportedAttr. Answers must
-// then carry kernelSize. The kernel discards it if the size changes again.
+// sizeUnsettled reports whether the kernel's size may differ from that of reportedAttr. Answers must then carry
+// kernelSize. The kernel discards it if the size changes again.
 func (n *inode) sizeUnsettled() bool {
-	return n.opens > 0 && (n.resizing || n.extending || n.sizeStale)
+	return n.resizing || n.opens > 0 && (n.extending || n.sizeStale)
+}
+
+// unchangedSize returns the size for an answer that must not change the kernel's. It may release Client.mu.
+func (q *request) unchangedSize(n *inode) uint64 {
+	if !n.sizeUnsettled() {
+		return n.reportedAttr().Size
+	}
+	q.detach()
+	return q.kernelSize(n)
+}
+
+// expectSize prepares an answer to Setattr or Link for a held inode. The kernel never discards the size in such an
+// answer, and takes it only when the caller runs again.
+func (q *request) expectSize(n *inode, changed bool) {
+	if n.extending = false; n.sizeStale || changed {
+		n.sizeStale, n.overshot, n.truncated, n.reportedSize = true, true, true, n.attr.Size
+	}
+	n.inCall, n.lastCaller = n.opens > 0 || n.sizeStale, q.PID
 }
 
 // extendKernel raises the kernel's size in both mounts, and returns that of the main mount. It waits for no lock of

@@ -48,7 +48,8 @@ func (q *request) noteCaller(n *inode) {
 	case q.Op == fuse.Flush, q.Op == fuse.Getattr, q.Op == fuse.Fsync:
 		ended = sameThread
 	default:
-		ended = q.Op == fuse.Setattr || q.Op == fuse.Fallocate || q.Op == fuse.Setxattr || q.Op == fuse.Removexattr
+		ended = q.Op == fuse.Setattr || q.Op == fuse.Fallocate || q.Op == fuse.Setxattr || q.Op == fuse.Removexattr ||
+			q.Op == fuse.Link
 	}
 	if ended {
 		n.wrongSize, n.lateSize = 0, 0
