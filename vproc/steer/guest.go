@@ -57,6 +57,10 @@ func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 		}
 		return g, nil
 	}
+	if err := s.recordOwner(owner); err != nil {
+		s.c.Log.Warn("cannot record a socket's owner; it would keep the port after a crash of rexecd",
+			"op", "steer", "peer", owner, "err", err)
+	}
 	ctx, cancel := context.WithCancel(s.ctx)
 	g := &guest{netns: &netns{calls: make(chan func()), ctx: ctx}, owner: owner, moves: 1,
 		urgent: make(chan struct{}, 1), tunnel: newTunnel(),
@@ -151,6 +155,9 @@ func (s *Steering) report(g *guest) bool {
 	if len(claims)+len(g.marks)+g.moves > 0 {
 		g.used = time.Now()
 	} else if time.Since(g.used) > idleTime {
+		if g.connected() || g.orphaned {
+			s.forgetOwner(g.owner)
+		}
 		delete(s.guests, g.owner)
 		return false
 	}

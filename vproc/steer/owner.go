@@ -22,6 +22,8 @@ const (
 	maxRoutes = 1 << 16
 	// parkTime is how long a socket may be on its way: until then it has a placeholder.
 	parkTime = 2 * time.Minute
+	// resetAttempts is how often the peer of a lost connection is probed. Linux answers at most twice a second.
+	resetAttempts = 5
 )
 
 // route is where the packets of a socket of this node go.
@@ -226,6 +228,33 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 	s.narrow()
 }
 
+// dropLost drops the routes to a node that has lost its guests, and resets their peers, which might otherwise wait for
+// ever. A peer answers a SYN with an ACK (RFC 5961, section 4), and the kernel answers that ACK with a reset.
+func (s *Steering) dropLost(node id.Node) {
+	var peers []flow
+	s.drop(func(f flow, r *route) bool {
+		if r.node == node && f.connection() {
+			peers = append(peers, flow{f.Protocol, f.Remote, f.Local})
+		}
+		return r.node == node
+	})
+	if len(peers) == 0 || s.ctx.Err() != nil {
+		return
+	}
+	s.wg.Go(func() {
+		for range resetAttempts {
+			s.mu.Lock()
+			for i := 0; i < len(peers) && s.ctx.Err() == nil; i++ {
+				s.raw.send(signal(peers[i], flagSyn|flagAck, 0))
+			}
+			s.mu.Unlock()
+			if retry.Pause(s.ctx, time.Second) != nil {
+				return
+			}
+		}
+	})
+}
+
 // narrow has no packets copied that no route wants.
 func (s *Steering) narrow() {
 	ports := map[uint16]bool{}
@@ -282,6 +311,8 @@ func (s *Steering) takeFromGuests(node id.Node, t *tunnel, kind byte, data []byt
 		if p, ok := parse(data); ok && s.raw != nil && !s.forward(p) {
 			s.raw.send(p)
 		}
+	case frameLost:
+		s.dropLost(node)
 	case frameClaim:
 		t.sendFlows(frameUnknown, slices.DeleteFunc(decodeFlows(data), func(f flow) bool {
 			return s.claim(node, f, false)

@@ -17,6 +17,8 @@ type Config struct {
 	Connect func(owner id.Node)
 	Leaving proc.Notes // of the processes whose sockets do not hear because they are being moved; see Revive
 	Log     *slog.Logger
+	// OwnersDir is a directory that outlives the process; see ReportLostGuests. If it is empty, nothing is recorded.
+	OwnersDir string
 }
 
 // Steering is that of one node, as an owner and as the host of guests. It opens nothing before the first move.
@@ -55,7 +57,7 @@ func New(c Config) *Steering {
 func (s *Steering) NodeDown(n id.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.drop(func(_ flow, r *route) bool { return r.node == n })
+	s.dropLost(n)
 	if g := s.guests[n]; g != nil {
 		g.orphaned = true
 		g.hurry()

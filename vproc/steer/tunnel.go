@@ -23,6 +23,7 @@ const (
 	frameUnknown            // to a guest: the owner has lost these
 	frameBegin              // to the owner: claims follow of all that live here
 	frameEnd                // to the owner: that were all
+	frameLost               // to the owner: all guests claimed so far were lost in a crash
 )
 
 const (
