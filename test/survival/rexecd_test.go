@@ -136,3 +136,15 @@ func TestRexecdKilledWithoutLease(t *testing.T) {
 	c.KillDaemon(2, "rexecd")
 	c.WaitFrozen(2, "sleep 9005")
 }
+
+// TestRexecdHungAtHome: a command's result is kept until the restart of a hung rexecd on its home node.
+func TestRexecdHungAtHome(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.StartJob(1, "job", `onnode 2 sh -c 'echo a; sleep 9006 & wait; echo b; exit 9' || echo $?`)
+	c.WaitOutput(1, "cat /run/job", "a")
+	c.WaitProcesses(2, "sleep 9006", 1)
+	c.StopDaemon(1, "rexecd")
+	c.Must(2, "pkill", "-xf", "sleep 9006")
+	c.ExpectEqual("job", c.WaitJob(1, "job"), "a\nb\n9")
+}

@@ -303,15 +303,17 @@ func (c *command) sendExit(ws unix.WaitStatus) {
 	}
 }
 
-// resultTimeout is how long a connected caller may take to read a command's result. It exceeds the longest lease,
-// because the connection seems intact during an outage until the lease ends.
+// resultTimeout is how long a caller that cannot reconnect may take to read a command's result. Other callers have no
+// limit, because they may need the result again after a hang or an outage. probeCallers notices their exit.
 const resultTimeout = 20 * time.Second
 
 // awaitOutputs sends KindClosed when all outputs are closed.
 func (c *command) awaitOutputs() {
 	if c.await(c.io.OutputsClosed()) { // processes may hold a terminal until the caller closes
 		c.write(protocol.Frame(protocol.KindClosed))
-		_ = c.conn.SetReadDeadline(time.Now().Add(resultTimeout))
+		if _, resumable := c.conn.(resumableLink); !resumable {
+			_ = c.conn.SetReadDeadline(time.Now().Add(resultTimeout))
+		}
 	}
 }
 

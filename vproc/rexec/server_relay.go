@@ -323,7 +323,13 @@ func (r *relay) copyToCommand(local net.Conn) {
 	}
 	_ = r.remote.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
 	switch {
-	case r.resultSent.Load() || r.migrated.Load():
+	case r.migrated.Load():
+	case r.resultSent.Load():
+		if surrogate.Is(int(r.identity.PID)) && !r.waker.exitsWithin(protocol.GraceTimeout) {
+			r.resultSent.Store(false) // rexecd has exited without using the result, and the next one needs it
+			_ = r.remote.Close()
+			return
+		}
 	case r.reconnecting.Load() && !r.waker.exitsWithin(protocol.GraceTimeout):
 		_ = r.remote.Close()
 		return
