@@ -48,7 +48,8 @@ func packageFiles(t *testing.T, groups string) map[string]string {
 	return files
 }
 
-const packagesTime = 2 * time.Hour
+// packageStepTime is how long both machines may go without output.
+const packageStepTime = 45 * time.Minute
 
 // TestMachinesPackages: is like TestPackages, on a machine whose init is ssi. It compares with the same machine under
 // Debian's own init.
@@ -80,14 +81,15 @@ func TestMachinesPackages(t *testing.T) {
 		m.Must(on, "dmesg -n 1; (setsid /root/packages.sh </dev/null >/root/result 2>&1 &)")
 	}
 	var said [2]string
-	for end := time.Now().Add(packagesTime); !strings.HasSuffix(said[0], "done") || !strings.HasSuffix(said[1], "done"); {
+	for end := time.Now().Add(packageStepTime); !strings.HasSuffix(said[0], "done") || !strings.HasSuffix(said[1], "done"); {
 		if time.Now().After(end) {
-			t.Fatal("they do not end")
+			t.Fatalf("no progress for %v", packageStepTime)
 		}
 		for i, on := range both {
 			now, _ := on.Run("sleep 30; cat /root/result")
 			now = strings.TrimSpace(strings.ReplaceAll(now, "\r", ""))
 			if news := strings.TrimPrefix(now, said[i]); news != "" {
+				end = time.Now().Add(packageStepTime)
 				t.Logf("%s %s: %s", time.Now().Format(time.TimeOnly), on.Name(), strings.ReplaceAll(news, "\n", "; "))
 			}
 			said[i] = now
