@@ -12,7 +12,7 @@ import (
 type nlinkState struct {
 	oldNlink uint32 // the count to report while an unlink waits for the server; 0 if none does
 	unlinker uint32 // the thread that may not have decremented the kernel's count yet; 0 if none
-	unlinks  uint32 // counts the assignments to unlinker
+	unlinks  uint32 // detects another unlink during awaitUnlinker
 }
 
 // submitUnlink is like submit, for a change that removes a name of n. n may be nil.

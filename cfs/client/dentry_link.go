@@ -61,6 +61,7 @@ func (q *request) hardlink(d *inode) unix.Errno {
 		if q.sleepWhileResizing(n); q.stopped() {
 			return errStopped
 		}
+		e = noRestart(q.checkSession())
 	}
 	if e == 0 {
 		n.linkable = false

@@ -241,7 +241,7 @@ func noRestart(errors ...unix.Errno) unix.Errno {
 	return unix.EIO
 }
 
-// sleepWhileResizing is awaitResize outside a request.
+// sleepWhileResizing is like awaitResize, but cannot be interrupted.
 func (c *Client) sleepWhileResizing(n *inode) {
 	for n.resizing && !c.stopped() {
 		c.sleep(n.changed.next(), nil)

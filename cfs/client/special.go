@@ -109,6 +109,9 @@ func (q *request) answerControl() unix.Errno {
 }
 
 func (q *request) controlEntry(n *inode) unix.Errno {
+	if q.awaitUnlinker(n); q.stopped() {
+		return errStopped
+	}
 	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone || n.id == 0) {
 		return e
 	}

@@ -177,7 +177,8 @@ func (c *Client) notChangingFile(tid uint32) bool {
 	case len(stack) == 0: // a zombie, or it has run for a tick without a request
 		return !after.runnable || after != before
 	}
-	return !stack.has(fuseSymbols) || !stack.has("write", "setattr", "fallocate") || stack.has("down_write")
+	return !stack.has(fuseSymbols) || !stack.has("write", "setattr", "fallocate", "fuse_link") ||
+		stack.has("down_write")
 }
 
 // waitingFaults returns the reads into the page cache that have waited for a token for at least the given time.
