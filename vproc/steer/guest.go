@@ -38,6 +38,7 @@ type guest struct {
 	arrived  []entry        // since that table was read
 	lost     map[flow]bool  // connections that are being reset
 	orphaned bool           // the owner has left the cluster
+	crashed  bool           // the guest exists only to deliver frameLost
 	moves    int            // that are under way
 	used     time.Time
 }
@@ -52,7 +53,8 @@ type mark struct {
 // guestOf finds or makes the guests of an owner, for a move. The lock is held.
 func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 	if g := s.guests[owner]; g != nil {
-		if g.moves, g.orphaned = g.moves+1, false; !g.connected() { // it may be back
+		g.used = time.Now()
+		if g.moves, g.orphaned, g.crashed = g.moves+1, false, false; !g.connected() { // it may be back
 			s.c.Connect(owner)
 		}
 		return g, nil
@@ -244,10 +246,14 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 			g.deliver(p)
 		} else if kind == frameUnknown {
 			g.reset(decodeFlows(data))
+		} else if kind == frameEnd && g.crashed {
+			g.crashed, g.used = false, time.Time{} // the next report removes the guest
 		}
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.tunnel = newTunnel()
+	if g.tunnel = newTunnel(); g.crashed {
+		g.tunnel.send(frameLost)
+	}
 	g.hurry()
 }

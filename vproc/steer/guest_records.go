@@ -38,7 +38,7 @@ func (s *Steering) ReportLostGuests() error {
 	for _, owner := range owners {
 		g, failed := s.guestOf(id.Node(owner))
 		if err = errors.Join(err, failed); failed == nil {
-			g.moves, g.used = 0, time.Now()
+			g.moves, g.used, g.crashed = 0, time.Now(), true
 			g.tunnel.send(frameLost)
 		}
 	}

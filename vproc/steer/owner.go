@@ -229,7 +229,7 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 }
 
 // dropLost drops the routes to a node that has lost its guests, and resets their peers, which might otherwise wait for
-// ever. A peer answers a SYN with an ACK (RFC 5961, section 4), and the kernel answers that ACK with a reset.
+// ever. A peer answers a SYN-ACK with an ACK (RFC 5961, section 4), which this node's kernel answers with a reset.
 func (s *Steering) dropLost(node id.Node) {
 	var peers []flow
 	s.drop(func(f flow, r *route) bool {
