@@ -1,6 +1,7 @@
 package migrate_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -122,7 +123,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "(137|255)"},
 		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
 	if !allMoves() {
-		losses = losses[:2]
+		losses = append(losses[:2], losses[3])
 	}
 	for _, loss := range losses {
 		lacking(loss.to, "end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
@@ -133,7 +134,8 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 			}
 			c.WaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
 		})
-		testkit.ExpectFailure(t, fmt.Sprintf("a process does not survive the loss of rexecd on node %d during post-copy", loss.node),
+		testkit.ExpectFailure(t, fmt.Sprintf("a process does not survive the loss of %s on node %d during post-copy",
+			cmp.Or(loss.role, "power"), loss.node),
 			c.Must(1, "cat", "/tmp/said") != "status 0\n")
 		if loss.node == loss.to {
 			c.WaitLog(2, "node "+loss.to.String()+" abandoned the transfer")

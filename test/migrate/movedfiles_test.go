@@ -195,9 +195,6 @@ EOF`, "has moved")
 	use("b'pipe', b'unix', b'xx'", connect)
 	testkit.Must(t, c.Cut(c.Context(), 2, 3, false))
 	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.Context(), 0, 0)); connect() })
-	if testing.Short() { // the others wait for its lease
-		return
-	}
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
 }

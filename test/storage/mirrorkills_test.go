@@ -37,7 +37,7 @@ t=${EPOCHREALTIME/./}; eval "$1"; echo $(((${EPOCHREALTIME/./}-t)/1000))
 // TestMachinesMirrorKills: programs sync while their mirror's primary loses power at random, SSI_TEST_KILLS times, and
 // shuts down. None sees an error, and both disks have each increment exactly once. With SSI_BENCH it reports timings.
 func TestMachinesMirrorKills(t *testing.T) {
-	vmtest.Long(t)
+	vmtest.SkipLater(t)
 	t.Parallel()
 	m := startMirrored(t, harness.Site{Files: map[string]string{"usr/local/bin/longest": longestInPerl, "usr/local/bin/timed": timed,
 		"usr/local/bin/count": syncedCounting}}, 24<<20, cmp.Or(os.Getenv("SSI_TEST_PROFILE"), "wan"))
@@ -57,11 +57,11 @@ func TestMachinesMirrorKills(t *testing.T) {
 			t.Logf("%s: a write has waited %.0f ms", what, ms)
 		}
 	}
-	for _, to := range []string{"3", "2"} {
+	for _, to := range []string{"3", "2"}[:harness.Rounds(0, 2)] {
 		pause("a move", func() { m.Must(m.First, "ssi cfs move /srv/d "+to) })
 	}
 	server := 2
-	for range killsAskedFor(t) {
+	for range harness.Rounds(1, killsAskedFor(t)) {
 		m.whole(server)
 		pause("a power cut", func() {
 			m.Must(m.First, fmt.Sprintf("sleep %.3f", rand.Float64()))
@@ -71,16 +71,19 @@ func TestMachinesMirrorKills(t *testing.T) {
 		m.servers[server].Start()
 		server = 5 - server
 	}
-	m.whole(server)
-	pause("a shutdown", func() {
-		m.First.Run(fmt.Sprintf("ssi onnode %d ssi poweroff", server))
-		m.servers[server].Off()
-	})
-	m.servers[server].Start()
+	if !testing.Short() {
+		m.whole(server)
+		pause("a shutdown", func() {
+			m.First.Run(fmt.Sprintf("ssi onnode %d ssi poweroff", server))
+			m.servers[server].Off()
+		})
+		m.servers[server].Start()
+		server = 5 - server
+	}
 	m.Must(m.First, "touch /run/enough")
 	m.WaitOutput(m.First, "cat /run/counted", "status 0")
 	m.WaitOutput(m.First, "cat /run/written", "status 0")
-	m.checkLegs(5 - server)
+	m.checkLegs(server)
 	want, err := exec.Command("seq", fmt.Sprintf("%.0f", m.Number("wc -l </run/first.synced"))).Output()
 	testkit.Must(t, err)
 	if got, err := exec.Command("debugfs", "-R", "cat /first", m.legs[2]).Output(); !bytes.Equal(got, want) {

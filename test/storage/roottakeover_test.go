@@ -173,7 +173,6 @@ func TestCFSRootFaults(t *testing.T) {
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one. A node that uses the former root is
 // asked to reboot.
 func TestCFSRootOfLateNodes(t *testing.T) {
-	testkit.Long(t, "it restarts several nodes")
 	c := startStored(t, 3, "")
 	c.configure(1, 2)
 	c.StopDaemon(1, "cfs")
@@ -189,7 +188,6 @@ func TestCFSRootOfLateNodes(t *testing.T) {
 // TestCFSRootServices: a service without a placement runs on one node, and fails over with its data when the first
 // node is lost.
 func TestCFSRootServices(t *testing.T) {
-	testkit.Long(t, "it runs systemd on every node")
 	c := startStored(t, 3, withPython, func(o *lab.Options) { o.Services = true })
 	c.WaitSystemd(3)
 	c.convert(1, 2)
