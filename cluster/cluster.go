@@ -363,7 +363,7 @@ func (c *Cluster) closeDisk() {
 		return
 	}
 	if err := c.disk.Close(); err != nil {
-		c.log.Error("close the log", "err", err)
+		c.log.Error("cannot close the log", "err", err)
 	}
 }
 

@@ -48,7 +48,7 @@ func (c *Cluster) expireLeases(ctx context.Context) {
 			}
 		}
 		if err := errors.Join(errs...); err != nil && ctx.Err() == nil {
-			c.log.Warn("expire registry leases", "err", err)
+			c.log.Warn("cannot expire registry leases", "err", err)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func (c *Cluster) expireLeases(ctx context.Context) {
 func (c *Cluster) oldTokens(ctx context.Context) {
 	every(ctx, tokenTick, func() {
 		if err := c.forgetTokens(ctx); err != nil && ctx.Err() == nil {
-			c.log.Warn("remove old tokens", "err", err)
+			c.log.Warn("cannot remove old tokens", "err", err)
 		}
 	})
 }

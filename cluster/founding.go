@@ -24,7 +24,7 @@ func (c *Cluster) found(ctx context.Context) {
 	var f founding
 	if err := readJSON(path, &f); err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			c.log.Error("create the cluster", "err", err)
+			c.log.Error("cannot create the cluster", "err", err)
 		}
 		return
 	}
@@ -39,7 +39,7 @@ func (c *Cluster) found(ctx context.Context) {
 		if err == nil {
 			return
 		}
-		c.log.Warn("create the cluster", "err", err)
+		c.log.Warn("cannot create the cluster", "err", err)
 	}
 }
 

@@ -224,7 +224,7 @@ func (c *Cluster) publish(out *core.Output) {
 		c.adopt(view)
 		for _, t := range out.Transitions {
 			if t.Init {
-				c.log.Info("init holder", "epoch", t.Epoch, "node", t.Node, "term", t.Term, "cause", t.Cause)
+				c.log.Info("leader elected", "epoch", t.Epoch, "node", t.Node, "term", t.Term, "cause", t.Cause)
 			} else {
 				c.log.Info("transition", "epoch", t.Epoch, "node", t.Node, "from", t.From, "to", t.To,
 					"cause", t.Cause)

@@ -130,7 +130,7 @@ func (c *Cluster) forgetRevoked(ctx context.Context) {
 			}
 			if _, err := c.command(ctx,
 				member.Command{Op: member.Remove, Node: n.Node, Cause: "revoked"}); err != nil && ctx.Err() == nil {
-				c.log.Warn("forget a revoked node", "node", n.Node, "err", err)
+				c.log.Warn("cannot forget a revoked node", "node", n.Node, "err", err)
 				again = time.After(retryPause)
 			}
 		}

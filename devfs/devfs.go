@@ -342,7 +342,7 @@ func (d *Devices) load(module string) error {
 	if !slices.ContainsFunc(proc.Mounts(string(mounts)), func(m proc.Mount) bool {
 		return m.Dir == "/dev" && m.Kind == "devtmpfs"
 	}) {
-		return errors.Join(errors.New("/dev is not that of a machine"), err)
+		return errors.Join(errors.New("/dev is not a devtmpfs"), err)
 	}
 	if _, err := os.Stat("/sys/module/" + module); err == nil {
 		return nil

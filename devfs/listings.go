@@ -106,7 +106,7 @@ func (d *Devices) entry(ctx context.Context, n id.Node, name string) (*remote.En
 func (d *Devices) inventory(ctx context.Context, p api.DevicesParams) (api.DeviceList, error) {
 	nodes, _ := d.Host.Members()
 	if p.Node != 0 && !slices.Contains(nodes, p.Node) {
-		return api.DeviceList{}, errno.New(errno.NotFound, "", 0, "node %d is not up: `cluster` lists those that are",
+		return api.DeviceList{}, errno.New(errno.NotFound, "", 0, "node %d is not up: `cluster` lists the nodes",
 			p.Node)
 	} else if p.Node != 0 {
 		nodes = []id.Node{p.Node}

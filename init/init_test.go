@@ -298,7 +298,7 @@ func TestSpawnRestarts(t *testing.T) {
 	for range 2 {
 		x.want("respawn", "ok")
 	}
-	testkit.Eventually(x.t, "the restart is logged", func() bool { return strings.Contains(x.read("log"), "role ended\" op=spawn") })
+	testkit.Eventually(x.t, "the restart is logged", func() bool { return strings.Contains(x.read("log"), "as requested\" op=spawn") })
 }
 
 func TestMemory(t *testing.T) {

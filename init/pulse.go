@@ -61,6 +61,6 @@ func (d *initd) lookAtPulse(r *role) {
 	pid := r.pid
 	r.abandon(unix.WaitStatus(unix.SIGKILL))
 	if d.ending == 0 && r.delay > 0 {
-		d.log.Warn("role ended", "op", r.name, "pid", pid, "again_in", r.delay)
+		d.log.Warn("daemon exited", "op", r.name, "pid", pid, "again_in", r.delay)
 	}
 }

@@ -49,6 +49,8 @@ type role struct {
 	link      *link
 	pulsePipe *os.File
 	pulse     <-chan struct{} // closed when this life is over, though it may not be reaped yet
+
+	respawned int // the last PID that was killed for keeper.OpRespawn
 }
 
 // start runs the role, with more variables. An error makes it due again later.

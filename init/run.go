@@ -371,6 +371,7 @@ func (d *initd) requested(r request) {
 	switch r.op {
 	case keeper.OpRespawn:
 		d.spawn.signal(unix.SIGKILL)
+		d.spawn.respawned = d.spawn.pid
 		d.spawn.replaced = d.spawn.pid != 0 && d.trial.roles != nil // which is no failure of it
 	case keeper.OpAnew:
 		d.node.abandon(0)
@@ -433,8 +434,10 @@ func (d *initd) reap() (left bool) {
 			if d.starting != nil && r == d.starting.role {
 				d.starting.over, d.starting.status = true, ws
 				r.off = false
+			} else if pid == r.respawned {
+				d.log.Info("restarting a daemon as requested", "op", r.name, "pid", pid)
 			} else if d.ending == 0 && !r.ends && r.delay > 0 {
-				d.log.Warn("role ended", "op", r.name, "pid", pid, "err", proc.Describe(ws), "again_in", r.delay)
+				d.log.Warn("daemon exited", "op", r.name, "pid", pid, "err", proc.Describe(ws), "again_in", r.delay)
 			}
 		}
 	}

@@ -193,7 +193,7 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 		{"busybox cat /proc/sys/kernel/panic_on_oops", "1"},
 		{"busybox ls /root /dev/fd/", "/root:"},
 		// A role that ends is noted in the kernel's log, and started again.
-		{"for p in /proc/[0-9]*; do busybox grep -qx 'ssi.spawn.' $p/cmdline && busybox kill -9 ${p#/proc/}; done; until busybox dmesg | busybox grep 'role ended'; do :; done", "ssi[init]: msg=\"role ended\" op=spawn"},
+		{"for p in /proc/[0-9]*; do busybox grep -qx 'ssi.spawn.' $p/cmdline && busybox kill -9 ${p#/proc/}; done; until busybox dmesg | busybox grep 'daemon exited'; do :; done", "ssi[init]: msg=\"daemon exited\" op=spawn"},
 		{"busybox grep Sig /proc/self/status", "SigBlk:\t0000000000000000"},
 		{"busybox ls -l /var/lib/ssi/random-seed", " 512 "},
 		{"(cd /data && busybox setsid busybox sleep 1000 >/data/log 2>&1 &) ; busybox cp /sbin/ssi /data/again; echo $?", "0"},

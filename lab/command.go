@@ -228,7 +228,7 @@ also removes what is left of labs that were killed.`,
 					continue
 				case errno.Is(err, errno.Unavailable):
 					return errno.New(errno.NotFound, "", 0,
-						"no lab named %q is running; `ssi lab status` lists those that are", name)
+						"no lab named %q is running; `ssi lab status` lists the labs", name)
 				case err != nil:
 					return plain(err)
 				}

@@ -185,7 +185,7 @@ func TestUpAndVerbs(t *testing.T) {
 		{"logs 3", 0, "fake init of node3"},
 		{"explode", 2, `unknown command "explode"`},
 		{"down", 0, ""},
-		{"down", 1, `no lab named "` + labName("up") + "\" is running; `ssi lab status` lists those that are\n"},
+		{"down", 1, `no lab named "` + labName("up") + "\" is running; `ssi lab status` lists the labs\n"},
 		{"exec 1 true", 255, `no lab named "` + labName("up") + `" is running`},
 		{"sh --console 1", 255, `no lab named "` + labName("up") + `" is running`},
 	} {

@@ -123,7 +123,7 @@ func (w *network) silence(n id.Node) {
 	defer w.mu.Unlock()
 	if port, ok := w.ports[n]; ok {
 		if err := netlink.LinkSetDown(byIndex(port)); err != nil {
-			w.log.Error("cut the cable", "node", n, "err", err)
+			w.log.Error("cannot cut the cable", "node", n, "err", err)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (w *network) unplug(n id.Node) {
 	if port, ok := w.ports[n]; ok {
 		// It may have gone with the node's network namespace.
 		if err := netlink.LinkDel(byIndex(port)); err != nil && !errors.Is(err, unix.ENODEV) {
-			w.log.Error("remove the cable", "node", n, "err", err)
+			w.log.Error("cannot remove the cable", "node", n, "err", err)
 		}
 		delete(w.ports, n)
 	}

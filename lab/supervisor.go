@@ -137,7 +137,7 @@ func supervise(name string) error {
 	go func() { served <- server.Serve(l.(*net.UnixListener)) }()
 	s.wg.Go(func() {
 		if s.bootErr = nodes.firstBoot(); s.bootErr != nil {
-			log.Error("first start", "err", s.bootErr)
+			log.Error("the first start failed", "err", s.bootErr)
 		}
 		close(s.booted)
 	})

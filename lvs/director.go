@@ -275,7 +275,7 @@ func (d *Director) tell(err error) {
 		d.Log.Info("the virtual address", "op", "cvip", "node", cmp.Or(info.Does, "no longer the director"))
 	}
 	if info.Wrong != was.Wrong && info.Wrong != "" {
-		d.Log.Warn("the virtual address", "op", "cvip", "err", err)
+		d.Log.Warn("virtual address error", "op", "cvip", "err", err)
 	}
 }
 

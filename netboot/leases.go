@@ -159,7 +159,7 @@ func (a *addresses) owner(ip netip.Addr) (machine.MAC, error) {
 	}
 	mac, ok, err := a.neighbours.Neighbour(ip)
 	if err == nil && !ok {
-		err = fmt.Errorf("%v: no machine is known to have this address", ip)
+		err = fmt.Errorf("%v: no known machine has this address", ip)
 	}
 	return mac, err
 }

@@ -60,7 +60,7 @@ func (s *Service) news(ctx context.Context, after uint64) {
 	}
 	defer w.Close()
 	if _, err := w.Next(ctx); err != nil && ctx.Err() == nil {
-		s.log.Warn("watch of the boot files", "op", "netboot", "err", err)
+		s.log.Warn("cannot watch the boot files", "op", "netboot", "err", err)
 		_ = retry.Pause(ctx, mirrorPause)
 	}
 }

@@ -212,7 +212,7 @@ func (s *Service) serve(ctx context.Context) error {
 		if err != nil {
 			return nil, nil, err
 		}
-		failed := func(err error) { s.log.Warn("answer to a router solicitation", "op", "ra", "err", err) }
+		failed := func(err error) { s.log.Warn("cannot answer a router solicitation", "op", "ra", "err", err) }
 		return func() error { return r.Serve(ctx, failed) }, func() { _ = r.Close() }, nil
 	})
 	if settings.Mode != config.ModeOff {
@@ -323,7 +323,7 @@ func (t *term) unifyLater() {
 		return
 	}
 	if err := t.unify(); err != nil {
-		t.log.Error("UEFI boots by iPXE only", "op", "netboot", "err", err)
+		t.log.Error("UEFI machines can boot only with iPXE", "op", "netboot", "err", err)
 	}
 }
 
@@ -427,7 +427,7 @@ func (s *Service) approve(ctx context.Context) {
 		}
 		book, err := s.table.Book()
 		if err != nil {
-			s.log.Error("approve", "op", "netboot", "err", err)
+			s.log.Error("cannot approve a machine", "op", "netboot", "err", err)
 			continue
 		}
 		for _, m := range book.Machines() {
@@ -435,7 +435,7 @@ func (s *Service) approve(ctx context.Context) {
 				continue
 			}
 			if _, err := s.table.Approve(ctx, m.ID().String(), api.MachineChange{}); err != nil {
-				s.log.Warn("approve", "op", "netboot", "machine", m.ID(), "err", err)
+				s.log.Warn("cannot approve a machine", "op", "netboot", "machine", m.ID(), "err", err)
 			}
 		}
 	}

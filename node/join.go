@@ -139,7 +139,7 @@ func (n *role) takeName() {
 		err = unix.Sethostname([]byte(name))
 	}
 	if err != nil {
-		n.log.Warn("host name", "op", "admission", "err", err)
+		n.log.Warn("cannot set the host name", "op", "admission", "err", err)
 	}
 }
 

@@ -67,7 +67,7 @@ func (a *assembly) serve(ctx context.Context) error {
 		leave, cancel := context.WithTimeout(run, leaveTimeout)
 		defer cancel()
 		if err := a.leave(leave); err != nil {
-			a.log.Warn("leave", "err", err)
+			a.log.Warn("cannot leave the cluster", "err", err)
 		}
 		stop(context.Cause(ctx))
 	})
@@ -130,7 +130,7 @@ func (a *assembly) watchIdentity(ctx context.Context) error {
 		}
 	}
 	if err := a.restartSpawn(); err != nil { // its filter is of the old number
-		a.log.Error("restart of the spawn daemon", "op", "spawn", "err", err)
+		a.log.Error("cannot restart the spawn daemon", "op", "spawn", "err", err)
 	}
 	return fmt.Errorf("%w: this machine has a new node identity", cluster.ErrRestart)
 }
@@ -152,6 +152,6 @@ func (n *role) end(action, cause string) {
 		ending = keeper.Reboot
 	}
 	if err := n.keep.Shutdown(ending); err != nil {
-		n.log.Error("shut down the machine", "err", err)
+		n.log.Error("cannot shut down the machine", "err", err)
 	}
 }

@@ -180,7 +180,7 @@ func (s *Services) Run(ctx context.Context) {
 		s.mu.Unlock()
 		if wrong := s.Status().Wrong; wrong != told && ctx.Err() == nil {
 			if told = wrong; wrong != "" {
-				s.Log.Warn("the services of this node", "op", "service", "err", wrong)
+				s.Log.Warn("cannot manage this node's services", "op", "service", "err", wrong)
 			}
 		}
 		for idle := true; idle; {

@@ -182,7 +182,7 @@ func (c *Core) startRaft(raftID uint64, st raft.Storage) (err error) {
 // for.
 func (c *Core) Attach(st raft.Storage) error {
 	if c.assigned == 0 {
-		return errno.New(errno.Invalid, "attach a log", c.cfg.Self, "no raft ID is waiting for one")
+		return errno.New(errno.Invalid, "attach a log", c.cfg.Self, "no raft ID is waiting for a new log")
 	}
 	raftID := c.assigned
 	c.assigned = 0

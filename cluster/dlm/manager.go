@@ -241,7 +241,7 @@ func (m *Manager) tell(task string, err error) {
 		delete(m.wrong, task)
 	} else if text := task + ": " + err.Error(); text != m.wrong[task] {
 		m.wrong[task] = text
-		m.Log.Warn("the lock manager", "op", "dlm", "err", text)
+		m.Log.Warn("lock manager error", "op", "dlm", "err", text)
 	}
 }
 

@@ -52,7 +52,7 @@ type Part struct {
 	Run func(ctx context.Context) error
 	// Status is what `cluster -v` shows of it, if anything. It must be quick.
 	Status func() api.PartInfo
-	// InUse reports whether a program would lose something if the role ended now. It must be quick.
+	// InUse reports whether a program would lose something if the daemon exited now. It must be quick.
 	InUse func() bool
 }
 

@@ -104,7 +104,7 @@ func (m *Machine) Apply(c Command, wall int64) ([]Transition, error) {
 		return m.leave(c, n, wall, cause)
 	case SetState:
 		if n.State == NeverUp {
-			return fail(errno.NotFound, "no such node; `ssi cluster` lists those there are")
+			return fail(errno.NotFound, "no such node; `ssi cluster` lists the nodes")
 		}
 		if c.To == KCleanup {
 			// Only Expire takes a living node there, once it has surely fenced itself.
@@ -137,7 +137,7 @@ func (m *Machine) Apply(c Command, wall int64) ([]Transition, error) {
 	}
 
 	if n.State == NeverUp || n.Incarnation != c.Incarnation {
-		return fail(errno.Stale, "its incarnation %d is not the present one (%d)", c.Incarnation, n.Incarnation)
+		return fail(errno.Stale, "its incarnation %d is not the current one (%d)", c.Incarnation, n.Incarnation)
 	}
 	switch c.Op {
 	case MarkUp:
@@ -164,7 +164,7 @@ func (m *Machine) Apply(c Command, wall int64) ([]Transition, error) {
 		}
 		return step(c.To)
 	}
-	return fail(errno.Invalid, "unknown membership command %q; is a node of another version?", c.Op)
+	return fail(errno.Invalid, "unknown membership command %q; check the nodes' versions", c.Op)
 }
 
 func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transition, error) {
@@ -172,7 +172,7 @@ func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transitio
 		return nil, errno.New(kind, "join", c.Node, format, args...)
 	}
 	if c.Info == nil || c.Incarnation == 0 {
-		return fail(errno.Invalid, "no description or incarnation of the node")
+		return fail(errno.Invalid, "the node's description or incarnation is missing")
 	}
 	if err := c.Info.Check(); err != nil {
 		return nil, err
@@ -184,7 +184,7 @@ func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transitio
 	case c.Incarnation <= n.Incarnation:
 		return fail(errno.Stale, "incarnation %d is over; the newest known is %d", c.Incarnation, n.Incarnation)
 	default:
-		return fail(errno.Exists, "its life before is still %v; it joins when that is DOWN", n.State)
+		return fail(errno.Exists, "the node's previous incarnation is still %v; it must be DOWN first", n.State)
 	}
 	info := *c.Info
 	info.Classes, info.Others = slices.Clone(info.Classes), slices.Clone(info.Others)
@@ -199,7 +199,7 @@ func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transitio
 
 func (m *Machine) leave(c Command, n Node, wall int64, cause string) ([]Transition, error) {
 	if n.State == NeverUp || n.Incarnation != c.Incarnation {
-		return nil, errno.New(errno.Stale, "leave", c.Node, "its incarnation %d is not the present one (%d)",
+		return nil, errno.New(errno.Stale, "leave", c.Node, "its incarnation %d is not the current one (%d)",
 			c.Incarnation, n.Incarnation)
 	}
 	if !n.State.Alive() {
@@ -220,12 +220,12 @@ func (m *Machine) leave(c Command, n Node, wall int64, cause string) ([]Transiti
 func (m *Machine) initTaken(c Command, n Node, wall int64, cause string) ([]Transition, error) {
 	switch {
 	case c.Term < m.initTerm || c.Term == m.initTerm && c.Node != m.init:
-		return nil, errno.New(errno.Stale, "init", c.Node, "term %d is over: node %d holds init in term %d", c.Term,
+		return nil, errno.New(errno.Stale, "init", c.Node, "term %d is over: node %d is the leader in term %d", c.Term,
 			m.init, m.initTerm)
 	case c.Term == m.initTerm:
 		return nil, nil
 	case !n.State.Alive() || n.Incarnation != c.Incarnation || !n.Info.Capable:
-		return nil, errno.New(errno.Invalid, "init", c.Node, "it is no member that may be init")
+		return nil, errno.New(errno.Invalid, "init", c.Node, "the node is not eligible to be leader")
 	}
 	m.init, m.initTerm = c.Node, c.Term
 	t := m.record(Transition{Wall: wall, Node: c.Node, Incarnation: c.Incarnation, Init: true, Term: c.Term,
@@ -268,7 +268,7 @@ func (m *Machine) Restore(b []byte) error {
 	}
 	for i, t := range s.History {
 		if want := s.Epoch - id.Epoch(len(s.History)-1-i); t.Epoch != want {
-			return bad("transition %d stands where %d belongs", t.Epoch, want)
+			return bad("found transition %d, expected %d", t.Epoch, want)
 		}
 	}
 	*m = Machine{epoch: s.Epoch, nodes: s.Nodes, init: s.Init, initTerm: s.InitTerm, history: s.History}

@@ -274,6 +274,6 @@ func (l *Log) keepReserve() {
 	}
 	if err != nil {
 		_ = os.Remove(path)
-		l.log.Warn("no space for the reserve", "op", "raft log", "err", l.writeError("reserve", err))
+		l.log.Warn("no disk space for the log's reserve file", "op", "raft log", "err", l.writeError("reserve", err))
 	}
 }

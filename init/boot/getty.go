@@ -130,11 +130,11 @@ func RunGetty(log *slog.Logger, space Space, args []string) int {
 			}
 		}
 		err := unix.Exec(l.argv[0], l.argv, env)
-		log.Error("start agetty", "op", "getty", "tty", tty, "err", err)
+		log.Error("cannot start agetty", "op", "getty", "tty", tty, "err", err)
 		return 1
 	case l.shell:
 		if err := ownLogin(context.Background(), log, space, "/dev/"+tty, dirs); err != nil {
-			log.Error("shell on the console", "op", "getty", "tty", tty, "err", err)
+			log.Error("cannot run a shell on the console", "op", "getty", "tty", tty, "err", err)
 			return 1
 		}
 		return 0

@@ -65,7 +65,7 @@ type Options struct {
 	PID1      PID1          // default: the keeper's connection
 	Log       *slog.Logger  // default: standard error
 
-	// Coldplug loads the drivers of the devices that the start needs, among them disks
+	// Coldplug loads the device drivers that the start needs, among them disks
 	// or not; the result is a line for people.
 	Coldplug func(ctx context.Context, disks bool) (result string, err error)
 	// Load loads a module by name or alias.
@@ -189,7 +189,7 @@ func (b *boot) readFstab() {
 // is left to the init there, which may be a foreign one.
 func (b *boot) initramfs() []step {
 	return []step{
-		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
+		{name: "modules", what: "device drivers", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
 			do: b.coldplug(true)},
 		{name: "root-device", what: "device of the root file system", fatal: true, limit: rootLimit(b.cmdline),
 			do: b.findRoot},
@@ -219,7 +219,7 @@ func (b *boot) system() []step {
 		return ""
 	}
 	return []step{
-		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
+		{name: "modules", what: "device drivers", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
 			do: b.coldplug(b.needsDisks())},
 		{name: "memory", what: "enough memory for a node", limit: 5 * time.Second, do: b.checkMemory},
 		{name: "watchdog", what: "hardware watchdog", limit: 10 * time.Second, skip: b.skipWatchdog, do: b.watchdog},

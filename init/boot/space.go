@@ -171,7 +171,7 @@ func RunLogin(log *slog.Logger, space Space, args []string) int {
 	} else if err = space.outside(context.Background(), os.Stdin, argv, userEnv()); err == nil {
 		return 0
 	}
-	log.Error("start login", "op", "login", "err", err)
+	log.Error("cannot start login", "op", "login", "err", err)
 	return 1
 }
 

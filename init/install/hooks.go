@@ -52,13 +52,13 @@ func updatePAM(ctx context.Context, env Env, root string) {
 		return
 	}
 	if root != "/" {
-		fmt.Fprintln(env.Out, "Run `pam-auth-update --package` in that system: it sets up what logins by ssh see.")
+		fmt.Fprintln(env.Out, "Run `pam-auth-update --package` in that system: ssh logins need it to see the cluster.")
 		return
 	}
 	cmd := exec.CommandContext(ctx, program, "--package")
 	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: it sets up what logins by ssh see\n",
+		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: ssh logins need it to see the cluster\n",
 			program, err, out)
 	}
 }

@@ -110,7 +110,7 @@ func TestUninstallKeeps(t *testing.T) {
 	var out bytes.Buffer
 	u.Out = &out
 	testkit.Must(t, Uninstall(t.Context(), u))
-	for _, want := range []string{"kept         /etc/ssi/ssi.toml: it was changed since", "kept         /etc/grub.d/41_ssi:", "netboot: it is not empty", "--purge"} {
+	for _, want := range []string{"kept         /etc/ssi/ssi.toml: it was modified after installation", "kept         /etc/grub.d/41_ssi:", "netboot: it is not empty", "--purge"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is not said:\n%s", want, out.String())
 		}

@@ -215,7 +215,7 @@ func preview(d *disk, o Options, items []item) error {
 			fmt.Fprintf(o.Out, "would %-7s%s\n", verbFor(i), i)
 			menu = menu || i.menu
 		case actKeep:
-			fmt.Fprintf(o.Out, "would keep   %s: it was changed since\n", i.path)
+			fmt.Fprintf(o.Out, "would keep   %s: it was modified after installation\n", i.path)
 		}
 	}
 	if o.Found != nil && !d.isFile(clusterFile) {
@@ -281,7 +281,7 @@ func apply(ctx context.Context, d *disk, o Options, items []item) error {
 			return fmt.Errorf("interrupted: run it again to finish, or ssi uninstall: %w", err)
 		}
 		if err := put(d, o, r, i); err != nil {
-			return fmt.Errorf("%s: %w; what was done is recorded: run it again to finish, or ssi uninstall", i.path,
+			return fmt.Errorf("%s: %w; progress was saved: run it again to finish, or ssi uninstall", i.path,
 				err)
 		}
 	}
@@ -309,7 +309,7 @@ func found(ctx context.Context, d *disk, o Options) error {
 	}
 	said, err := o.Found(ctx, o.addr)
 	if err != nil {
-		return fmt.Errorf("%w; what was done is recorded: run it again to finish, or ssi uninstall", err)
+		return fmt.Errorf("%w; progress was saved: run it again to finish, or ssi uninstall", err)
 	}
 	_, err = fmt.Fprintf(o.Out, "created      %s\n", said)
 	return err

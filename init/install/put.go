@@ -23,7 +23,7 @@ func put(d *disk, o Options, r *record, i item) error {
 	case actNothing:
 		return nil
 	case actKeep:
-		_, err := fmt.Fprintf(o.Out, "kept         %s: it was changed since\n", i.path)
+		_, err := fmt.Fprintf(o.Out, "kept         %s: it was modified after installation\n", i.path)
 		return err
 	}
 	if i.kind == kindDir {

@@ -147,13 +147,13 @@ func reverse(d *disk, e entry, there thing) (verb string, do func() error, keep 
 		return "", nil, ""
 	case e.Kind == kindDir && there.kind == kindDir:
 		if n := len(d.list(e.Path)); n > 0 {
-			return "", nil, fmt.Sprintf("it is not empty (%d)", n)
+			return "", nil, fmt.Sprintf("it is not empty (entries: %d)", n)
 		}
 		return "remove", func() error { return d.remove(e.Path) }, ""
 	case there.hash() == e.Before:
 		return "", nil, ""
 	case !slices.Contains(e.Ours, there.hash()):
-		return "", nil, "it was changed since"
+		return "", nil, "it was modified after installation"
 	case e.Before == "":
 		return "remove", func() error { return d.remove(e.Path) }, ""
 	case e.Target != "":

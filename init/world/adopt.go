@@ -48,7 +48,7 @@ func Adopt(c Config, hangUp func() error) int {
 		err = errors.Join(err, os.Rename(service.SystemdSocket, privateSocket)) // systemctl needs no ssi any more
 	}
 	if err != nil {
-		c.Log.Warn("hand the services over", "op", "world", "err", err)
+		c.Log.Warn("cannot hand over the services", "op", "world", "err", err)
 	}
 	return 0
 }

@@ -62,7 +62,7 @@ func Run(c Config) int {
 		mark, _ := os.ReadFile(keeper.EndMark) // nobody has asked for the end
 		if ending := cmp.Or(endingOf(end.first, end.init), begun(mark)); ending != 0 {
 			if err := boot.EndMachine(ending, false); err != nil {
-				c.Log.Error("shut down the machine", "op", "world", "err", err)
+				c.Log.Error("cannot shut down the machine", "op", "world", "err", err)
 			}
 			<-told.Done()
 			return 0

@@ -68,9 +68,9 @@ type ExecResumption struct {
 	Node     id.Node `json:"node"`
 	Token    []byte  `json:"token"`
 	Received uint64  `json:"received"` // bytes of the stream that have arrived
-	// Heir tells that the caller is another process than the one that ran the command,
+	// Forwarder tells that the caller is another process than the one that ran the command,
 	// which has ended; it has its outputs.
-	Heir bool `json:"heir,omitempty"`
+	Forwarder bool `json:"heir,omitempty"`
 }
 
 // ExecReply is the answer to ExecRun, before the frames.

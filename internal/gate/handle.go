@@ -210,7 +210,7 @@ func (c *caught) ask(r *call.Request) call.Outcome {
 	ctx, cancel := context.WithTimeout(c.g.ctx, c.g.limits.time)
 	defer cancel()
 	late := time.AfterFunc(c.g.limits.time+c.g.limits.late, func() {
-		c.g.log.Error("a call takes too long", "call", r.Nr.String(), "after", c.g.limits.time)
+		c.g.log.Error("an intercepted system call is taking too long", "call", r.Nr.String(), "after", c.g.limits.time)
 		c.fail(unix.ETIMEDOUT)
 	})
 	defer late.Stop()
@@ -255,7 +255,7 @@ func (c *caught) answer(send func() error) {
 	}
 	c.answered = true
 	if err := send(); err != nil && !errors.Is(err, unix.ENOENT) {
-		c.g.log.Error("a call cannot be answered", "listener", c.l.number, "error", err)
+		c.g.log.Error("cannot answer an intercepted system call", "listener", c.l.number, "error", err)
 	}
 	c.g.journal.clear(c.i)
 }

@@ -241,6 +241,7 @@ func (c *Call) answer(send func() error) {
 	}
 	c.answered = true
 	if err := send(); err != nil && !errors.Is(err, unix.ENOENT) {
-		c.desk.config.Log.Error("a call cannot be answered", "op", "desk", "err", fmt.Errorf("call %d: %w", c.Nr, err))
+		c.desk.config.Log.Error("cannot answer an intercepted system call", "op", "desk",
+			"err", fmt.Errorf("call %d: %w", c.Nr, err))
 	}
 }

@@ -129,7 +129,7 @@ func (r *Relay) warn(what string, err error) {
 	due := r.warnings.Take(time.Now())
 	r.mu.Unlock()
 	if due {
-		r.log.Warn("the relay", "op", "relay", "err", fmt.Errorf("%s: %w", what, err))
+		r.log.Warn("port relay error", "op", "relay", "err", fmt.Errorf("%s: %w", what, err))
 	}
 }
 

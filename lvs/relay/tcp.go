@@ -46,7 +46,7 @@ func (f *front) accept(l *net.TCPListener) {
 		r.mu.Unlock()
 		if full {
 			reset(client)
-			r.warn("a connection is refused", fmt.Errorf("%d are relayed, which is the limit", maxConns))
+			r.warn("refused a connection", fmt.Errorf("%d are relayed, which is the limit", maxConns))
 			continue
 		}
 		r.wg.Go(func() {
@@ -63,7 +63,7 @@ func (r *Relay) fatal(err error) bool {
 	if errors.Is(err, net.ErrClosed) {
 		return true
 	}
-	r.warn("clients have to wait", err)
+	r.warn("clients must wait", err)
 	return retry.Pause(r.ctx, errorPause) != nil
 }
 

@@ -36,7 +36,7 @@ func (f *front) receive(c *net.UDPConn) {
 		}
 		fl, err := f.flowOf(c, client)
 		if err != nil {
-			f.relay.warn("a datagram is dropped", err)
+			f.relay.warn("dropped a datagram", err)
 		}
 		if fl != nil {
 			fl.server.in.Add(uint64(len(b)))

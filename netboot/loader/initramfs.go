@@ -42,7 +42,7 @@ func checkInitramfs(r io.Reader) error {
 		magic, err := skipZeros(in)
 		if errors.Is(err, io.EOF) {
 			if archives == 0 {
-				return errors.New("it has nothing but zeros")
+				return errors.New("it contains only zeros")
 			}
 			return nil
 		}

@@ -76,7 +76,7 @@ func countSections(r io.ReaderAt, size int64) error {
 	at := int64(binary.LittleEndian.Uint32(h[peOffset:]))
 	var b [4 + peFileHeader]byte
 	if string(h[:2]) != "MZ" || at+int64(len(b)) > size {
-		return errors.New("it does not have the headers of one")
+		return errors.New("its PE headers are missing")
 	}
 	if _, err := r.ReadAt(b[:], at); err != nil {
 		return err

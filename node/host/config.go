@@ -82,7 +82,7 @@ func Log(role, level string, news ...string) *slog.Logger {
 // ConsoleNews are the messages of the node daemon that who stands at the console
 // waits for.
 func ConsoleNews() []string {
-	return []string{"admission", "a machine is admitted", "joined", "serving", "transition", "init holder",
+	return []string{"admission", "a machine is admitted", "joined", "serving", "transition", "leader elected",
 		"booting machines", "copying the root"}
 }
 

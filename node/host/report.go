@@ -116,7 +116,7 @@ func (s *Self) boot() *api.BootInfo {
 func (s *Self) Encoded(parts []api.PartInfo) []byte {
 	b, err := json.Marshal(s.report(parts))
 	if err != nil { // plain data
-		s.log.Error("report of this machine", "err", err)
+		s.log.Error("cannot report this machine's state", "err", err)
 	}
 	return b
 }

@@ -147,7 +147,7 @@ func webSettings(c *harness.Cluster) {
 	c.WaitMatch(3, "curl -sS --noproxy '*' --cacert /etc/ssi/web.crt https://localhost/", "<title>ssi")
 
 	c.KillDaemon(3, "mount")
-	c.WaitLog(3, `"level":"WARN","msg":"role ended","op":"mount"`)
+	c.WaitLog(3, `"level":"WARN","msg":"daemon exited","op":"mount"`)
 	c.WaitLog(3, `"msg":"serving","role":"node"`)
 }
 

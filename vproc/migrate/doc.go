@@ -1,5 +1,5 @@
 // Package migrate moves running processes between nodes. A migrated process becomes a remote command (package rexec),
-// and leaves a surrogate on its home node.
+// and leaves a surrogate on its home node. A process that runs away from its home node is called a guest.
 //
 // Coordinator runs in the node daemon. It checks a request, connects to the target and sends an order to rexecd.
 // Engine runs in rexecd on both nodes and does the rest. It reaches commands and surrogates only through Host.

@@ -121,7 +121,7 @@ func (m *Remote) outcome(ctx context.Context, r *call.Request, file *target) cal
 		e = unix.EIO
 	}
 	if e != unix.EAGAIN && e != unix.ETIMEDOUT {
-		m.log.Error("a call cannot be executed", "op", r.Nr.String(), "peer", r.Origin.Node, "err", err)
+		m.log.Error("cannot execute a remote system call", "op", r.Nr.String(), "peer", r.Origin.Node, "err", err)
 	}
 	return call.Reply{Errno: e}
 }

@@ -72,7 +72,7 @@ func (m *Remote) groupHere(r *call.Request, t call.Target, theirs call.Reply) (r
 	mine, err := m.runCall(named(&may, t), m.identity(&r.Caller), nil)
 	switch {
 	case err != nil:
-		m.log.Error("a call cannot be executed", "op", r.Nr.String(), "err", err)
+		m.log.Error("cannot execute a remote system call", "op", r.Nr.String(), "err", err)
 		mine = call.Reply{Errno: unix.EIO}
 	case mine.Errno == 0:
 		return call.Reply{}, false

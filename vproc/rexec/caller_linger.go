@@ -113,8 +113,8 @@ func RunLinger([]string) int {
 	return 0
 }
 
-// importLink takes over the link of a caller that is ending. each must be called. It passes frames to take until take
-// returns false, and reports whether the command's side closed normally.
+// importLink takes over the link of a caller that is ending. The returned function must be called. It passes frames to
+// take until take returns false, and reports whether the command's side closed normally.
 func (c *caller) importLink(ctx context.Context, e linkState) (each func(take func(protocol.Kind, []byte) bool) bool,
 	err error) {
 	stream := resume.Inherit(e.Received)

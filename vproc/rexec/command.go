@@ -156,7 +156,7 @@ func (c *command) read() {
 	}
 }
 
-// handle handles a frame, and reports whether the link goes on.
+// handle handles a frame, and reports whether the link stays open.
 func (c *command) handle(k protocol.Kind, data []byte) bool {
 	switch {
 	case k == protocol.KindStdin:

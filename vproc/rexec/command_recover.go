@@ -36,7 +36,7 @@ type commandInfo struct {
 func (c *command) startJournal() {
 	r := c.runner
 	stream, resumable := c.conn.(resumableLink)
-	if !resumable || r.shelf == nil || c.relayed || c.locks.ended != nil {
+	if !resumable || r.store == nil || c.relayed || c.locks.ended != nil {
 		return
 	}
 	r.mu.Lock()
@@ -56,7 +56,7 @@ func (c *command) startJournal() {
 		c.journal = j
 		j.Update(func(s *persist.State) { s.Sent, s.Session = sent, c.req.Session })
 		r.mu.Unlock()
-		err = j.Store(r.shelf)
+		err = j.Store(r.store)
 	}
 	if err != nil {
 		r.log.Warn("cannot store a command's journal; it will not survive a rexecd crash",
@@ -86,13 +86,13 @@ func (r *commandRunner) noteArrival(parent int32) (done func()) {
 
 // recoverCommands resumes the commands of the previous rexecd that have a usable journal, and hangs up the others.
 func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
-	if r.shelf, err = keeper.NewShelf(); err != nil {
+	if r.store, err = keeper.NewShelf(); err != nil {
 		return err
 	}
 	var commands []*command
 	var placed []standin.Survivor
 	resumed, misled := map[int32]bool{}, r.procs.ancestorsOfIntermediates()
-	err = keep.Replace("commands", r.shelf, func(set []*os.File) {
+	err = keep.Replace("commands", r.store, func(set []*os.File) {
 		c, err := r.load(set, misled)
 		if err != nil {
 			r.log.Warn("cannot resume a command of the previous rexecd", "op", "rexec", "err", err)
@@ -148,7 +148,7 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 	c := r.newCommand(info.From, &info.Request)
 	c.restore(j, &info, &state)
 	if err = c.io.Recover(j); err == nil {
-		err = j.Store(r.shelf)
+		err = j.Store(r.store)
 	}
 	if err == nil {
 		if f := r.admit(c); f != nil {

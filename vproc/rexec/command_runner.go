@@ -29,7 +29,7 @@ type commandRunner struct {
 	programs      *programStore
 
 	terminals *stdio.TerminalTable
-	shelf     *keeper.Shelf // stores the journals; set by recoverCommands
+	store     *keeper.Shelf // stores the journals; set by recoverCommands
 	commands  int           // number of running commands
 	shares    commandShares
 

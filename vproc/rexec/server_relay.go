@@ -106,16 +106,16 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if in.Node == 0 {
 		in.Node = s.c.Node
 	}
-	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Heir,
+	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Forwarder,
 		failState: newFailState()}
 	r.reconnecting.Store(true)
 	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
 		s.c.Places.Back(pid)
-	case !in.Heir && s.c.Places.Elsewhere(pid) != 0:
+	case !in.Forwarder && s.c.Places.Elsewhere(pid) != 0:
 		s.c.Places.Away(pid, in.Node)
 	}
-	if !in.Heir { // a forwarder's command has the original caller's identity
+	if !in.Forwarder { // a forwarder's command has the original caller's identity
 		if own, ok := proc.RelativesOf(call.Peer.PID); ok {
 			r.identity = protocol.IdentityOf(call.Peer.PID, &own)
 		}
@@ -131,7 +131,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if err != nil {
 		return errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 	}
-	if !in.Heir {
+	if !in.Forwarder {
 		r.locks = s.watchLocks(b)
 		defer r.releaseLocks()
 	}

@@ -72,7 +72,7 @@ func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 	s.wg.Go(func() { g.run(made) })
 	if err := <-made; err != nil {
 		cancel()
-		return nil, fmt.Errorf("a network namespace for sockets of node %d: %w", owner, err)
+		return nil, fmt.Errorf("create a network namespace for sockets of node %d: %w", owner, err)
 	}
 	s.guests[owner] = g
 	s.wg.Go(func() { reader(readTap).each(g.tap, func(p packet) { s.takeFromSocket(g, p) }) })
@@ -114,7 +114,7 @@ func (s *Steering) report(g *guest) bool {
 	s.mu.Unlock()
 	all, err := g.sockets(unix.IPPROTO_TCP, unix.IPPROTO_UDP)
 	if err != nil {
-		s.c.Log.Debug("sockets of another node", "op", "steer", "peer", g.owner, "err", err)
+		s.c.Log.Debug("cannot list migrated sockets", "op", "steer", "peer", g.owner, "err", err)
 		return true
 	}
 	s.mu.Lock()

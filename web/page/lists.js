@@ -72,4 +72,4 @@ export const events = (feed) =>
   section("Events", scroller("Time line", h("ol", null, feed.events?.toReversed().map((e) =>
     h("li", { key: e.transition, class: e.to ? tone(e.to) : "line0" },
       h("time", { class: "hint", dateTime: e.time }, moments.format(new Date(e.time))),
-      h("b", null, `${nameOf(feed, e.node)} ${e.to ? `is ${e.to}` : "holds init"}`), " ", e.cause)))));
+      h("b", null, `${nameOf(feed, e.node)} ${e.to ? `is ${e.to}` : "is the leader"}`), " ", e.cause)))));

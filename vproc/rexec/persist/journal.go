@@ -130,10 +130,10 @@ func (j *Journal) set() []*os.File {
 }
 
 // Store makes the Journal available to the next rexecd. From then on, call Release or Drop before closing a file.
-func (j *Journal) Store(shelf *keeper.Shelf) (err error) {
+func (j *Journal) Store(store *keeper.Shelf) (err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.box, err = shelf.Put(j.set()...)
+	j.box, err = store.Put(j.set()...)
 	return err
 }
 
