@@ -210,6 +210,7 @@ func child(t *testing.T, attr *syscall.SysProcAttr, words ...string) int {
 // of PIDs are narrower on a machine with a low pid_max, so blanks count only in
 // the others.
 func TestPSAgainstProcps(t *testing.T) {
+	t.Setenv("LC_ALL", "C.UTF-8") // the escapes of procps depend on the locale
 	path := testkit.Program(t, "/usr/bin/ps")
 	dial := realDaemon(t)
 	pids := []int{1, os.Getpid(),

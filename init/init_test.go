@@ -462,7 +462,8 @@ func TestMountBasics(t *testing.T) {
 // A node's users get half of its PID window.
 func TestTaskLimit(t *testing.T) {
 	dir := t.TempDir()
-	testkit.Must(t, os.Mkdir(filepath.Join(dir, "ssi"), 0o755))
+	testkit.WriteFile(t, dir+"/ssi/pids.max", "", 0o644)
+	testkit.WriteFile(t, dir+"/cgroup.subtree_control", "", 0o644)
 	testkit.Must(t, cgroup(filepath.Join(dir, "ssi", "rexec")).limit())
 	for name, want := range map[string]string{"ssi/pids.max": "16384", "cgroup.subtree_control": "+pids"} {
 		if b, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(b) != want {

@@ -4,12 +4,14 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"maps"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -61,7 +63,8 @@ func answerCalls(c net.Conn, name string) {
 			return
 		}
 		const ok = "OK 0123456789abcdef0123456789abcdef"
-		answer := map[string]string{"AUTH": "REJECTED EXTERNAL", "AUTH EXTERNAL": "DATA", "DATA": ok, "AUTH EXTERNAL 30": ok, "NEGOTIATE_UNIX_FD": "ERROR"}[strings.Join(strings.Fields(strings.Trim(line, "\x00")), " ")]
+		auth := fmt.Sprintf("AUTH EXTERNAL %x", strconv.Itoa(os.Geteuid()))
+		answer := map[string]string{"AUTH": "REJECTED EXTERNAL", "AUTH EXTERNAL": "DATA", "DATA": ok, auth: ok, "NEGOTIATE_UNIX_FD": "ERROR"}[strings.Join(strings.Fields(strings.Trim(line, "\x00")), " ")]
 		if answer != "" {
 			_, _ = io.WriteString(c, answer+"\r\n")
 			time.Sleep(10 * time.Millisecond) // it is busy
@@ -113,7 +116,7 @@ func TestRelay(t *testing.T) {
 	go func() { served <- relay.Serve(l) }()
 	c, err := godbus.Dial("unix:path=" + at)
 	testkit.Must(t, err)
-	testkit.Must(t, c.Auth([]godbus.Auth{godbus.AuthExternal("0")}))
+	testkit.Must(t, c.Auth([]godbus.Auth{godbus.AuthExternal(strconv.Itoa(os.Geteuid()))}))
 	manager := c.Object("org.freedesktop.systemd1", "/org/freedesktop/systemd1")
 	for _, call := range []struct {
 		object godbus.BusObject

@@ -23,6 +23,7 @@ func TestMain(m *testing.M) {
 
 // Daemons are found as they start and exit, with and without the cache.
 func TestDaemons(t *testing.T) {
+	testkit.NeedRoot(t, "only root's processes count as daemons")
 	own, err := os.Readlink("/proc/self/exe")
 	if err != nil {
 		t.Skip("needs /proc:", err)

@@ -178,6 +178,7 @@ func TestPages(t *testing.T) {
 }
 
 func TestRegistry(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	events, stop := follow[api.RegistryEvent](n, api.MethodRegistryWatch, api.RegistryWatchParams{Prefix: "/a"})
@@ -277,6 +278,7 @@ func TestBooting(t *testing.T) {
 }
 
 func TestStatus(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	s := must[api.ClusterStatus](n, api.MethodClusterStatus, api.StatusParams{Barrier: true, Measure: true})
@@ -325,6 +327,7 @@ func TestStatus(t *testing.T) {
 
 // TestAdmin: tokens, revocation, and what is refused of force and rejoin.
 func TestAdmin(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	r := must[api.TokenReply](n, api.MethodClusterToken, api.TokenParams{Witness: true})

@@ -51,6 +51,7 @@ func (e *ending) none() {
 }
 
 func TestShutdownNow(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	e := n.obey()
@@ -91,6 +92,7 @@ func TestShutdownNow(t *testing.T) {
 }
 
 func TestShutdownLater(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	e := n.obey()
@@ -120,6 +122,7 @@ func TestShutdownLater(t *testing.T) {
 
 // TestGoingDown: an operator's word that a node goes down ends the machine, once.
 func TestGoingDown(t *testing.T) {
+	testkit.NeedRoot(t, "it changes the cluster")
 	n := start(t)
 	n.up()
 	e := n.obey()

@@ -39,11 +39,11 @@ func TestInitramfsCheck(t *testing.T) {
 		}
 	}
 	for want, b := range map[string][]byte{
-		"nothing but zeros": make([]byte, 100),
-		"none of gzip":      []byte("garbage that is long enough"),
-		"no cpio archive":   gz(nil),
-		"not the start":     gz([]byte("text")),
-		"damaged":           []byte("070701" + strings.Repeat("z", 104)),
+		"only zeros":      make([]byte, 100),
+		"none of gzip":    []byte("garbage that is long enough"),
+		"no cpio archive": gz(nil),
+		"not the start":   gz([]byte("text")),
+		"damaged":         []byte("070701" + strings.Repeat("z", 104)),
 	} {
 		if err := InitramfsCheck(bytes.NewReader(b), int64(len(b))); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)

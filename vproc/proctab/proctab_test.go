@@ -288,6 +288,7 @@ func TestHomes(t *testing.T) {
 }
 
 func TestOneNodeSilent(t *testing.T) {
+	testkit.NeedRoot(t, "the daemon assumes its caller's credentials")
 	dial := start(t, map[id.Node]Service{4: silent{}})
 	ps, loads, failed := list(t, dial(), api.ListProcesses{Timeout: 3000})
 	if len(loads) != 3 || len(ps) == 0 {
