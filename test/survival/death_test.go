@@ -42,16 +42,24 @@ func TestReportedDead(t *testing.T) {
 func TestRejoinAfterLoss(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
+	lastRejoin := func() (last string) { // the console keeps only recent lines, so they cannot be counted
+		for line := range strings.Lines(c.ConsoleLog(3)) {
+			if strings.Contains(line, "joins again") {
+				last = line
+			}
+		}
+		return last
+	}
 	for range harness.Rounds(1, 200) {
 		c.StartJob(2, "load", "onnode 3 sh -c 'while date >/srv/load; do sleep 0.1; done'")
 		isolate(c, 3)
 		c.WaitState(1, 3, api.Down)
-		rejoins := strings.Count(c.ConsoleLog(3), "joins again")
+		previous := lastRejoin()
 		for _, n := range []id.Node{1, 2} {
 			testkit.Must(t, errors.Join(c.Heal(c.Context(), 3, n), c.Loss(c.Context(), 3, n, 0.4)))
 		}
 		testkit.Eventually(t, "node 3 learns that it was declared dead", func() bool {
-			return strings.Count(c.ConsoleLog(3), "joins again") > rejoins
+			return !strings.HasSuffix(previous, lastRejoin())
 		})
 		testkit.Must(t, c.Heal(c.Context(), 0, 0))
 		c.WaitSettled(3)
