@@ -55,7 +55,7 @@ const packageStepTime = 45 * time.Minute
 // Debian's own init.
 func TestMachinesPackages(t *testing.T) {
 	if os.Getenv("SSI_TEST_PACKAGES") == "" {
-		t.Skip("skipped: it takes 90 minutes; `make test-all AREA=packages-vm` runs it")
+		t.Skip("skipped: it takes two hours; `make test-all AREA=packages-vm` runs it")
 	}
 	groups := groupsToTest()
 	m, disk := harness.NewSite(t, harness.Site{Services: true, Udev: true, Count: 2, Voters: 1, Packages: strings.Split(strings.TrimSpace(groups), "\n"),
