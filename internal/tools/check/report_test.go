@@ -136,3 +136,10 @@ func TestViolationIsShownAtOnce(t *testing.T) {
 		t.Errorf("at the end: %q", out.String())
 	}
 }
+
+func TestSummaryOmitsConsoles(t *testing.T) {
+	got := summarize("    a_test.go:1: wrong\n        detail\n    cluster.go:2: console of node 1:\n        log\n")
+	if want := "  a_test.go:1: wrong\n      detail\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -20,6 +20,10 @@ const causePrefix = "cfstest: "
 // violationMark is in each line in which the fault test reports wrong data. That test continues for up to an hour.
 const violationMark = " VIOLATION: "
 
+// consoleMark is in the message with which a failed test logs a node's console. These messages would push the error
+// itself out of the last lines of the report.
+const consoleMark = ": console of node "
+
 // summarize returns the messages of t.Error, t.Fatal and t.Log in a test's output, with their continuation lines.
 func summarize(output string) string {
 	start := regexp.MustCompile(`^( +)\w+\.go:\d+: `)
@@ -27,7 +31,7 @@ func summarize(output string) string {
 	indent, continued := "", 0 // indent is that of continuation lines, or empty outside a message
 	for line := range strings.Lines(output) {
 		text := fmt.Sprintf("%.*s\n", maxColumns, strings.TrimSpace(line))
-		if m := start.FindStringSubmatch(line); m != nil {
+		if m := start.FindStringSubmatch(line); m != nil && !strings.Contains(line, consoleMark) {
 			messages = append(messages, "  "+text)
 			indent, continued = m[1]+"    ", 0
 		} else if indent == "" || !strings.HasPrefix(line, indent) {
