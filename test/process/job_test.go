@@ -132,3 +132,25 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 		t.Errorf("the caller ends with %q", got)
 	}
 }
+
+// TestTracerSeesTracee checks that /proc shows the tracer of onnode the process that it traces, and everyone else the
+// remote command. gdb hangs if /proc reports a zombie while its tracee is still running.
+func TestTracerSeesTracee(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2)
+	c.Expect(nil, `python3 -c '
+import ctypes, os, subprocess, threading
+ptrace, TRACEME, CONT = ctypes.CDLL(None).ptrace, 0, 7
+p = subprocess.Popen(["onnode", "2", "sh", "-c", "echo; read line"], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+    preexec_fn=lambda: ptrace(TRACEME, 0, 0, 0))
+def look():
+    p.stdout.readline()
+    for _ in range(2):
+        os.system(f"ls -l /proc >/dev/null 2>&1; cat /proc/{p.pid}/comm")
+        print(f"TracerPid:\t{os.getpid()}\n" in open(f"/proc/{p.pid}/status").read(), flush=True)
+    p.stdin.close()
+threading.Thread(target=look).start()
+while os.WIFSTOPPED(os.waitpid(p.pid, 0)[1]):
+    ptrace(CONT, p.pid, 0, 0)
+'`, `^(sh\nTrue\n){2}$`)
+}

@@ -36,7 +36,7 @@
 // publishes it and answers queries about it. The home node publishes nothing about the process, and shows the
 // surrogate only while no other node publishes the process. Placeholder processes (package standin) are hidden: their
 // PIDs resolve to the processes that they represent. place.go explains how this holds from the moment a process is
-// created.
+// created. The tracer of a surrogate always sees the surrogate, because /proc must agree with ptrace(2) and wait(2).
 //
 // # Creating the view
 //

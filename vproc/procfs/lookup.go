@@ -278,7 +278,7 @@ func (t *tree) tellPID(r *fuse.Request, pid id.PID, n uint64) {
 		r.Error(unix.ENOENT)
 		return
 	}
-	here := n == localPID(pid)
+	here := n == localPID(pid) || t.traces(r, pid)
 	t.told(pid, here)
 	if here {
 		t.lookupHere(r, pid)

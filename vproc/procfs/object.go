@@ -224,6 +224,8 @@ func (t *tree) ofProcess(q *process, i ident) (object, bool) {
 	f := files[i.file()]
 	o.attr.Mode = f.mode
 	switch {
+	case i.file() == fileDir && !i.far && t.tracer(q.pid) != 0:
+		o.name = 0 // the tracer must not find the result of another caller's lookup
 	case i.file() == fileWhere:
 		o.give([]byte(q.node.String() + "\n"))
 	case i.file() == fileCmdline && q.long:

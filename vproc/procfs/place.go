@@ -42,6 +42,26 @@ func (t *tree) standin(pid id.PID) bool {
 	return link(pidName(pid)+"/exe") == surrogateProgram && link(pidName(pid)+"/ns/user") == link("self/ns/user")
 }
 
+// tracer returns the thread that traces the local surrogate of a remote process, or 0. It ignores the surrogate
+// program, which only rexecd traces.
+func (t *tree) tracer(pid id.PID) id.PID {
+	if pid.Home() != t.table.itself() {
+		return 0
+	}
+	status, err := t.status(uint32(pid), make([]byte, 1024))
+	if err != nil || bytes.HasPrefix(status, []byte("Name:\t"+surrogateName+"\n")) {
+		return 0
+	}
+	tid, _ := pidOf(string(proc.Field(status, "TracerPid")))
+	return tid
+}
+
+// traces reports whether the caller of r traces the local surrogate of a remote process.
+func (t *tree) traces(r *fuse.Request, pid id.PID) bool {
+	tid := t.tracer(pid)
+	return tid != 0 && t.processOf(uint32(tid)) == t.processOf(r.PID)
+}
+
 // foreign reports whether a PID is of another node.
 func (t *tree) foreign(pid id.PID) bool {
 	self := t.table.itself()
