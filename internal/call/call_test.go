@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -225,4 +226,19 @@ func FuzzReply(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The manual lists each intercepted call of Linux on x86-64.
+func TestManualListsCalls(t *testing.T) {
+	page, err := os.ReadFile("../../docs/guarantees.md")
+	testkit.Must(t, err)
+	table := regexp.MustCompile(`(?s)\| Calls \| Intercepted .*?\n\n`).FindString(string(page))
+	for _, c := range slices.Concat(Table(), IPC(), Syncs(), Unmounts()) {
+		if strings.HasPrefix(c.Name, "sched_") {
+			c.Name = "sched_*"
+		}
+		if c.X64 >= 0 && c.X64 < ClusterBase && !strings.Contains(table, "`"+c.Name+"`") {
+			t.Errorf("guarantees.md does not list %s", c.Name)
+		}
+	}
 }

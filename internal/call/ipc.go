@@ -14,7 +14,7 @@ const (
 	Control
 	// Mapping: mmap(2) of a file with MAP_SHARED.
 	Mapping
-	// Address: argument 2 is the size of a socket address, and none of OtherAddresses.
+	// Address: argument 2 is a possible size of a unix(7) address, and none of OtherAddresses.
 	Address
 	// Queue: argument 0 is a descriptor from FirstQueue to EndFile, and no OwnQueue.
 	Queue
@@ -94,7 +94,7 @@ func IPC() []Call {
 		always("mq_open", 240), always("mq_unlink", 241),
 		of(Queue, "mq_timedsend", 242), of(Queue, "mq_timedreceive", 243),
 		of(Queue, "mq_notify", 244), of(Queue, "mq_getsetattr", 245),
-		of(Address, "bind", 49), always("listen", 50), of(Mapping, "mmap", MmapX64),
+		of(Address, "bind", 49), of(Mapping, "mmap", MmapX64),
 		always("remap_file_pages", 216),
 		{Name: "madvise", X64: 28, I386: -1, Class: Command, PID: 2,
 			Commands: []uint32{unix.MADV_REMOVE, unix.MADV_WIPEONFORK, GuardInstall}},

@@ -228,7 +228,7 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		for _, size := range call.OtherAddresses() {
 			p.test(jeq, size, allow)
 		}
-		p.test(jge, 0, notify)
+		p.testNot(jge, unix.SizeofSockaddrUnix+1, notify)
 	case call.Directory:
 		p.begin(c.PID)
 		p.and(^uint32(largeFile))

@@ -396,7 +396,7 @@ func TestFilterOfIPC(t *testing.T) {
 func TestFilterOfBind(t *testing.T) {
 	const bind = 49
 	e := newEmulator(t, 1)
-	for size, caught := range map[uint64]bool{12: false, 16: false, 28: false, 3: true, 20: true, 110: true} {
+	for size, caught := range map[uint64]bool{12: false, 16: false, 28: false, 3: true, 20: true, 110: true, 128: false} {
 		got, _ := e.run(t, data{bind, unix.AUDIT_ARCH_X86_64, [6]uint64{2: size}})
 		if got == unix.SECCOMP_RET_USER_NOTIF != caught {
 			t.Errorf("an address of %d bytes: %x", size, got)

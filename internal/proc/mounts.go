@@ -57,3 +57,14 @@ func Unescape(s string) string {
 	}
 	return string(b)
 }
+
+// HasView reports whether the clusterwide /proc is mounted, and not covered by the /proc for services.
+func HasView(mountinfo []byte) (has bool) {
+	for _, m := range Mounts(string(mountinfo)) {
+		if m.Dir == "/proc" && m.Source == OfServices {
+			return false
+		}
+		has = has || m.Dir == "/proc" && m.Kind == "fuse.ssi.proc" && m.Source == "ssi"
+	}
+	return has
+}

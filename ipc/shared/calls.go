@@ -12,44 +12,37 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
 )
 
 const (
-	// The numbers of the calls on x86-64.
-	nrBind, nrListen = 49, 50
-	// publishTime is how long listen(2) waits for the other nodes before it fails.
+	// nrBind is the number of bind(2) on x86-64.
+	nrBind = 49
+	// publishTime is how long bind(2) waits for the other nodes before it fails.
 	publishTime = time.Minute
 	// familySize is what a struct sockaddr_un has before its name.
 	familySize = 2
 )
 
-// inspect tells the name and the inode of a caller's socket, if that is of this node's network. It must not keep the
-// socket open while the call goes on: its name is free when its program has closed it.
-func (s *Sockets) inspect(c *gate.Call) (name string, inode uint64) {
+// withSocket calls use with a copy of the caller's socket, if that is in this node's network namespace. The copy is
+// closed before the call returns to the program, because it would keep the socket's name in use.
+func (s *Sockets) withSocket(c *gate.Call, use func(fd int)) {
 	if link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", c.TID, c.Int(0))); !strings.HasPrefix(link, "socket:") {
-		return "", 0 // to close another file may wait for its server, which may be this role
+		return // closing another file may wait for its server, which may be this daemon
 	}
 	f, err := c.File(c.Int(0))
 	if err != nil {
-		return "", 0
+		return
 	}
 	defer func() { _ = f.Close() }()
 	_ = sys.Control(f, func(fd int) error { // it is open
 		if network, err := usock.Namespace(fd); err == nil && network == s.network {
-			a, _ := unix.Getsockname(fd)
-			if inode, _ = sys.Inode(fd); addrPort(a).IsValid() {
-				name = addrPort(a).String()
-			} else {
-				name = withoutVar(usock.NameOf(a))
-			}
+			use(fd)
 		}
 		return nil
 	})
-	return name, inode
 }
 
 func (s *Sockets) shares(name string) bool {
@@ -58,15 +51,15 @@ func (s *Sockets) shares(name string) bool {
 	return name != "" && s.rules.shares(name, true)
 }
 
-// bind lets a server of this node have the name of a proxy, so that a program that runs once on each node does.
-func (s *Sockets) bind(ctx context.Context, c *gate.Call) {
+// requestedName returns the name in the address argument of bind(2), or "" if it is not a unix(7) address.
+func requestedName(c *gate.Call) string {
 	size := int(c.Int(2))
 	if size <= familySize || size > unix.SizeofSockaddrUnix {
-		return
+		return ""
 	}
 	address := make([]byte, size)
 	if c.Read(c.Args[1], address) != 0 || binary.NativeEndian.Uint16(address) != unix.AF_UNIX {
-		return
+		return ""
 	}
 	name := nameOf(address[familySize:])
 	if isPort(name) { // it is relative
@@ -76,26 +69,79 @@ func (s *Sockets) bind(ctx context.Context, c *gate.Call) {
 	if isPath(name) {
 		name = withoutVar(path.Clean(name))
 	}
+	return name
+}
+
+// bind handles bind(2) of a shared name. It removes the name's proxy, so that a server can run on each node, and
+// records the caller. It also publishes an abstract name, because listen(2) is not intercepted.
+func (s *Sockets) bind(ctx context.Context, c *gate.Call) {
+	name := requestedName(c)
 	if !s.shares(name) {
 		return
 	}
-	if _, inode := s.inspect(c); inode == 0 {
+	var inode uint64
+	var kind int
+	s.withSocket(c, func(fd int) {
+		inode, _ = sys.Inode(fd)
+		kind, _ = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	})
+	if inode == 0 {
 		return
 	}
 	c.Aside()
+	defer s.reserve(c, name)()
+	if who, ok := c.Caller(); ok && kind != unix.SOCK_DGRAM {
+		l := &Listener{Owner: &Owner{User: who.EUID, Group: who.EGID}, Pid: who.PID, Private: c.LocalView(),
+			Since: sys.Monotonic()}
+		s.update(func() {
+			if s.kept.Listeners[uint32(inode)] == nil {
+				s.kept.Listeners[uint32(inode)] = l
+			}
+		})
+		if usock.Abstract(name) && !l.Private {
+			s.bindAbstract(ctx, c, name)
+			return
+		}
+	}
+	c.ContinueUntil(ctx, bindTime, func() bool { return false })
+}
+
+// reserve keeps proxies off a name until release is called. An existing proxy stays unless it yields to the caller.
+func (s *Sockets) reserve(c *gate.Call, name string) (release func()) {
 	s.placing.Lock()
+	defer s.placing.Unlock()
 	if p := s.proxies[name]; p != nil && p.yieldsTo(c) {
 		s.remove(name)
 	}
 	s.binding[name]++
-	s.placing.Unlock()
-	c.ContinueUntil(ctx, listenTime, func() bool { return false })
-	s.placing.Lock()
-	defer s.placing.Unlock()
-	if s.binding[name]--; s.binding[name] == 0 {
-		delete(s.binding, name)
+	return func() {
+		s.placing.Lock()
+		defer s.placing.Unlock()
+		if s.binding[name]--; s.binding[name] == 0 {
+			delete(s.binding, name)
+		}
+		s.poke()
 	}
-	s.poke()
+}
+
+// bindAbstract binds the caller's socket, and answers the call when all nodes have the name.
+func (s *Sockets) bindAbstract(ctx context.Context, c *gate.Call, name string) {
+	var err error = unix.EBADF
+	s.withSocket(c, func(fd int) {
+		if a, _ := unix.Getsockname(fd); c.Again && usock.NameOf(a) != "" {
+			err = nil // bound before iod restarted
+		} else {
+			err = usock.BindAbstract(fd, name)
+		}
+	})
+	if err != nil {
+		c.Fail(sys.Errno(err))
+	} else if err = s.publish(ctx); err == nil {
+		c.Answer(0, 0)
+	} else if ctx.Err() == nil {
+		s.host.Log.Warn("bind fails with EIO", "op", "bind", "name", name, "err", err)
+		c.Fail(unix.EIO)
+	}
 }
 
 // yieldsTo reports whether a caller may take the proxy's name, and with it the clients on this node. An abstract name
@@ -113,40 +159,4 @@ func (p *proxy) yieldsTo(c *gate.Call) bool {
 	return sys.As(sys.Credentials{UID: who.FSUID, GID: who.FSGID, Groups: who.Groups}, func() error {
 		return unix.Faccessat2(p.dir, "", unix.W_OK|unix.X_OK, unix.AT_EACCESS|unix.AT_EMPTY_PATH)
 	}) == nil
-}
-
-// listen has a socket offered: one with an abstract name before the call returns, and others soon after.
-func (s *Sockets) listen(ctx context.Context, c *gate.Call) {
-	name, inode := s.inspect(c)
-	if !s.shares(name) {
-		return
-	}
-	who, ok := c.Caller()
-	abstract := usock.Abstract(name)
-	// To a bind(2) that the gate does not catch no proxy would give way.
-	if !ok || abstract && slices.Contains(call.OtherAddresses(), uint32(familySize+len(name))) && !c.LocalView() {
-		return
-	}
-	c.Aside()
-	l := &Listener{Owner: &Owner{User: who.EUID, Group: who.EGID}, Pid: who.PID, Private: c.LocalView(),
-		Since: sys.Monotonic()}
-	s.update(func() {
-		if s.kept.Listeners[uint32(inode)] == nil {
-			s.kept.Listeners[uint32(inode)] = l
-		}
-	})
-	if abstract && !l.Private {
-		if err := s.publish(ctx); err != nil && ctx.Err() == nil {
-			s.host.Log.Warn("listen fails with EIO", "op", "listen", "name", name, "err", err)
-			s.update(func() {
-				if s.kept.Listeners[uint32(inode)] == l {
-					delete(s.kept.Listeners, uint32(inode))
-				}
-			})
-			c.Fail(unix.EIO)
-		}
-		return
-	}
-	c.ContinueUntil(ctx, listenTime, func() bool { return false })
-	s.poke()
 }

@@ -13,7 +13,8 @@
 //	proxies.go   the set of proxies
 //	proxy.go     a running proxy
 //	files.go     proxies bound to a path
-//	calls.go     bind(2), which displaces a proxy, and listen(2), which creates an offer
+//	calls.go     bind(2), which displaces a proxy and publishes an abstract name
+//	owners.go    finding the process that listens on a socket
 //
 // # Goroutines and locks
 //
@@ -24,7 +25,7 @@
 // # Limits
 //
 // The package allows maxRules rules and maxOffers offers per node, of which a non-root user may have maxUserOffers. At
-// most maxDialing connections per proxy wait for the remote node. listen(2) fails if a node does not answer within
+// most maxDialing connections per proxy wait for the remote node. bind(2) fails if a node does not answer within
 // publishTime.
 //
 // The package must never offer a proxy, follow a symbolic link, remove a socket that is in use, or connect with any

@@ -1,6 +1,7 @@
 package shared
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -21,20 +22,23 @@ const (
 	maxOffers, maxUserOffers = 1024, 128
 	// nobody is the user and the group of who is not known (overflowuid in proc_sys_kernel(5)).
 	nobody = 65534
-	// listenTime is how long a socket has to listen after the gate has let that call go on.
-	listenTime = 2 * time.Second
+	// bindTime is how long the kernel may take to execute an intercepted bind(2).
+	bindTime = 2 * time.Second
 )
 
 // survey is what a round has found on this node.
 type survey struct {
-	offers  map[string]*Offer
-	taken   map[string]bool // the subjects of all its sockets, offered or not
-	inodes  map[uint32]bool
-	omitted int // offers over the limits
+	offers   map[string]*Offer
+	taken    map[string]bool // the subjects of all its sockets, offered or not
+	inodes   map[uint32]bool
+	omitted  int  // offers over the limits
+	expected bool // a socket is bound to a shared path but does not listen yet
 }
 
-// look finds the sockets to offer. listeners are those that the gate has told of, and proxies are not this node's.
-func look(rs rules, t tops, listeners map[uint32]*Listener, proxies map[uint32]bool) (survey, error) {
+// look finds the sockets to offer, skipping proxies. listeners has the callers of bind(2), and owner finds the process
+// that listens on a socket.
+func look(rs rules, t tops, listeners map[uint32]*Listener, proxies map[uint32]bool,
+	owner func(inode uint32, binder *Listener) *Listener) (survey, error) {
 	v := survey{offers: map[string]*Offer{}, taken: map[string]bool{}, inodes: map[uint32]bool{}}
 	files := map[string]unix.Stat_t{}
 	for _, r := range rs.all() {
@@ -61,39 +65,44 @@ func look(rs rules, t tops, listeners map[uint32]*Listener, proxies map[uint32]b
 	for _, k := range all {
 		v.inodes[k.inode] = true
 		l := listeners[k.inode]
-		for _, o := range k.offers(t, files, l) {
+		for _, o := range k.offers(t, files) {
 			name := string(o.Name)
 			v.taken[subject(name)] = true
 			switch announced := l != nil && usock.Abstract(name); {
-			case !k.serves && !announced, l.GetPrivate(), !rs.shares(name, announced), v.offers[name] != nil:
+			case l.GetPrivate(), !rs.shares(name, announced), v.offers[name] != nil:
+			case !k.serves && !announced:
+				v.expected = true
 			case len(v.offers) >= rate.Available(k.user, maxOffers), k.user != 0 && users[k.user] >= maxUserOffers:
 				v.omitted++
 			default:
-				v.offers[name] = o
-				users[k.user]++
+				server := l
+				if k.serves && k.kind != unix.SOCK_DGRAM {
+					server = owner(k.inode, l)
+				}
+				if !server.GetPrivate() {
+					o.Pid, o.Owner = server.GetPid(), cmp.Or(o.Owner, server.GetOwner(),
+						&Owner{User: k.user, Group: nobody})
+					v.offers[name] = o
+					users[k.user]++
+				}
 			}
 		}
 	}
 	return v, errors.Join(err, failed)
 }
 
-// offers is a socket under each of its names.
-func (k *socket) offers(t tops, files map[string]unix.Stat_t, l *Listener) (all []*Offer) {
+// offers returns an offer for each name of a socket. Only the offer of a path has an owner yet: that of its file.
+func (k *socket) offers(t tops, files map[string]unix.Stat_t) (all []*Offer) {
 	add := func(name string, owner *Owner, directories []*Owner) {
-		all = append(all, &Offer{Name: []byte(name), Type: k.kind, Owner: owner, Directories: directories,
-			Pid: l.GetPid()})
-	}
-	owner := l.GetOwner()
-	if owner == nil {
-		owner = &Owner{User: k.user, Group: nobody}
+		all = append(all, &Offer{Name: []byte(name), Type: k.kind, Owner: owner, Directories: directories})
 	}
 	switch {
 	case k.name == "":
 		for _, name := range k.loopback() {
-			add(name, owner, nil)
+			add(name, nil, nil)
 		}
 	case usock.Abstract(k.name):
-		add(k.name, owner, nil)
+		add(k.name, nil, nil)
 	default:
 		for name, st := range files {
 			if !k.boundTo(name, &st) {
@@ -115,10 +124,10 @@ func sorted(offers map[string]*Offer) (list []*Offer) {
 }
 
 // connect is the relay.Dialer: it connects to an offered socket as the client. That has seen its connect(2) succeed,
-// so it is let wait for room, and for a listen(2) that is under way.
+// so it waits for room in the backlog, and for listen(2) on an abstract name.
 func (s *Sockets) connect(ctx context.Context, c relay.Call) (end relay.End, err error) {
 	s.await(ctx, func() bool { return s.published != nil }) // other nodes have the offers of an earlier life
-	name, began := string(c.Address), time.Now()
+	name := string(c.Address)
 	for range retry.Until(ctx, 200*time.Microsecond, 20*time.Millisecond) {
 		s.mu.Lock()
 		o, t := s.offers[name], s.tops
@@ -129,7 +138,7 @@ func (s *Sockets) connect(ctx context.Context, c relay.Call) (end relay.End, err
 		end.FD, err = connect(ctx, t, name, c)
 		if refused := errors.Is(err, unix.ECONNREFUSED); refused || errors.Is(err, unix.ENOENT) {
 			s.poke()
-			if refused && usock.Abstract(name) && time.Since(began) < listenTime {
+			if refused && usock.Abstract(name) {
 				continue
 			}
 		}

@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// Nothing tells that a socket is closed, or that a service of systemd listens. So a node looks every idleTime,
-	// and every busyTime while it has offers, unless that would take more than one part in share of a processor.
+	// No event reports that a socket listens or is closed. A node therefore scans every idleTime, and every busyTime
+	// while it has or expects offers, unless that would take more than one part in share of a processor.
 	idleTime, busyTime, share = time.Second, 50 * time.Millisecond, 100
 	keptFile                  = keeper.RunDir + "/sockets.kept"
 )
@@ -45,6 +45,7 @@ type Sockets struct {
 	opened time.Time // tops
 	saved  []byte    // kept
 	rivals map[string]time.Time
+	owners map[uint32]*Listener // see ownerSearch.found
 
 	placing   sync.Mutex
 	proxies   map[string]*proxy
@@ -68,7 +69,8 @@ type Sockets struct {
 func New(h *iod.Host, links *relay.Relay, inView func(func() error) error) (iod.Part, error) {
 	s := &Sockets{host: h, links: links, inView: inView, poked: make(chan struct{}, 1), changed: make(chan struct{}),
 		rivals: map[string]time.Time{}, proxies: map[string]*proxy{}, binding: map[string]int{},
-		displaced: map[string]time.Time{}, kept: new(Kept), peers: map[id.Node]*peer{}}
+		displaced: map[string]time.Time{}, kept: new(Kept), peers: map[id.Node]*peer{},
+		owners: map[uint32]*Listener{}}
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
 		s.network, err = usock.Namespace(fd)
@@ -84,7 +86,6 @@ func New(h *iod.Host, links *relay.Relay, inView func(func() error) error) (iod.
 	s.rules = decodeRules(s.kept.Rules)
 	links.Handle(kind, s.connect)
 	h.Calls.Handle(nrBind, s.bind)
-	h.Calls.Handle(nrListen, s.listen)
 	h.Transport.Handle(methodExchange, ics.Unary(s.exchange))
 	h.API.Handle(methodHere, api.Limited(true, api.Answers(s.here)))
 	return iod.Part{Name: "shared sockets", Run: s.run, Status: s.status}, nil
@@ -157,7 +158,8 @@ func (s *Sockets) afterRound(ctx context.Context) bool {
 	return s.await(ctx, func() bool { return s.ended >= next })
 }
 
-// round looks at this node's sockets, offers them, and places the proxies. It reports whether there are offers.
+// round looks at this node's sockets, offers them, and places the proxies. It reports whether offers exist or
+// are expected.
 func (s *Sockets) round(ctx context.Context) bool {
 	s.mu.Lock()
 	s.begun++
@@ -174,7 +176,9 @@ func (s *Sockets) round(ctx context.Context) bool {
 	}
 	s.placing.Unlock()
 	began := sys.Monotonic()
-	v, err := look(rs, t, listeners, proxies)
+	owners := &ownerSearch{found: s.owners, borrowing: &s.placing}
+	v, err := look(rs, t, listeners, proxies, owners.listener)
+	maps.DeleteFunc(s.owners, func(inode uint32, _ *Listener) bool { return !v.inodes[inode] })
 	var others map[string][]far
 	s.update(func() {
 		others, s.tops, s.wrong = s.farOffers(), t, ""
@@ -189,7 +193,7 @@ func (s *Sockets) round(ctx context.Context) bool {
 				v.omitted, maxOffers, maxUserOffers)
 		}
 		maps.DeleteFunc(s.kept.Listeners, func(inode uint32, l *Listener) bool {
-			return !v.inodes[inode] && began-l.Since > int64(listenTime)
+			return !v.inodes[inode] && began-l.Since > int64(bindTime)
 		})
 		s.markRivals(v.offers, others)
 		s.offer(v.offers)
@@ -201,7 +205,7 @@ func (s *Sockets) round(ctx context.Context) bool {
 		s.offer(s.offers) // also none are news at first
 		s.ended, s.list = s.begun, list
 	})
-	return len(v.offers) > 0
+	return len(v.offers) > 0 || v.expected || rs.asked(isPort)
 }
 
 // offer takes this node's offers. s.mu is held.

@@ -22,6 +22,7 @@ func TestSharedSockets(t *testing.T) {
 	t.Run("abstract", func(t *testing.T) { abstractSockets(c.For(t)) })
 	t.Run("paths", func(t *testing.T) { socketsInRun(c.For(t)) })
 	t.Run("rules", func(t *testing.T) { socketRules(c.For(t)) })
+	t.Run("listen", func(t *testing.T) { listenIsLocal(c.For(t)) })
 	t.Run("faults", func(t *testing.T) { sharedSocketFaults(c.For(t)) })
 }
 
@@ -162,6 +163,35 @@ func socketRules(c *harness.Cluster) {
 	}
 	client.says(`call("/run/log")`, "ENOENT")
 	client.does(`s = serve(("127.0.0.1", 7000))`)
+}
+
+// listenIsLocal checks that listen(2) needs no daemon, and that its effects still reach the other nodes.
+func listenIsLocal(c *harness.Cluster) {
+	server, client := startPuppet(c, 1), startPuppet(c, 2)
+	server.does(`s = socket.socket(socket.AF_UNIX); s.bind("\0late")`)
+	server.says(`socket.socket(socket.AF_UNIX).bind("\0late")`, "EADDRINUSE")
+	server.says(`s.bind("\0late")`, "EINVAL")
+	resume := c.StopDaemon(1, "iod")
+	server.does(`t = serve(("127.0.0.1", 7001)); s.listen()`)
+	server.does(`u = socket.socket(); storage = bytes([socket.AF_INET, 0, 0, 0, 127, 0, 0, 1]).ljust(128, b"\0")`)
+	server.says(`ctypes.CDLL(None).bind(u.fileno(), storage, 128)`, "0")
+	if out := c.Must(1, "sh", "-c", "ps -o state= -p $(pgrep -xf 'ssi iod')"); !strings.Contains(out, "T") {
+		c.T.Fatal("the calls waited until iod was restarted")
+	}
+	resume()
+	client.does(`call("@late")`)
+	server.says(`answer(s)`, "hello")
+
+	// Clients see the credentials that the server had in listen.
+	server.does(`s = socket.socket(socket.AF_UNIX); s.bind("\0dropped"); os.seteuid(7); s.listen(); os.seteuid(0)`)
+	client.comesTo(`call("@dropped"), peer()`, "(None, ("+server.pid+", 7, 0))")
+
+	startPuppet(c, 1, "localview").does(`s = serve(("127.0.0.1", 7002))`)
+	startPuppet(c, 1, append(harness.Nobody(), "localview")...).does(`s = serve(("127.0.0.1", 7003))`)
+	c.Must(1, "ssi", "socket", "share", "7002", "7003", "7001")
+	has(c, 2, "127.0.0.1:7001", api.SocketProxy)
+	client.says(`call(("127.0.0.1", 7002))`, "ECONNREFUSED")
+	client.says(`call(("127.0.0.1", 7003))`, "ECONNREFUSED")
 }
 
 func sharedSocketFaults(c *harness.Cluster) {

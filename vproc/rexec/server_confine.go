@@ -37,21 +37,10 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 // supervisor's filter. Having one filter and a mount namespace is not enough: systemd services do too.
 func hasClusterView(pid int32) bool {
 	b, err := proc.File(int(pid), "mountinfo")
-	if err == nil && !hasView(b) { // a chroot shows only the mounts below its root
+	if err == nil && !proc.HasView(b) { // a chroot shows only the mounts below its root
 		b, err = namespaceMounts(pid)
 	}
-	return err == nil && hasView(b)
-}
-
-// hasView reports whether the clusterwide /proc is mounted, and not covered by the /proc for services.
-func hasView(mountinfo []byte) (has bool) {
-	for _, m := range proc.Mounts(string(mountinfo)) {
-		if m.Dir == "/proc" && m.Source == proc.OfServices {
-			return false
-		}
-		has = has || m.Dir == "/proc" && m.Kind == "fuse.ssi.proc" && m.Source == "ssi"
-	}
-	return has
+	return err == nil && proc.HasView(b)
 }
 
 // namespaceMounts returns the mountinfo of a process's whole mount namespace.
