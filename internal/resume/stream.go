@@ -126,6 +126,13 @@ func (s *Stream) Attach(conn net.Conn, received uint64) error {
 	return nil
 }
 
+// Outdated reports whether the other side has already confirmed more than received bytes.
+func (s *Stream) Outdated(received uint64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return received < s.sent.from
+}
+
 // Detach gives the connection up, if there is one. After that Received is what it is
 // until the next is attached.
 func (s *Stream) Detach() {

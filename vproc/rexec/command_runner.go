@@ -53,9 +53,7 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 		r.run(from, req, conn)
 	}
 	if f != nil {
-		_ = conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
-		_, _ = conn.Write(f.Frame())
-		_ = conn.Close()
+		closeWith(conn, f)
 	}
 }
 

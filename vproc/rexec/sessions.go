@@ -23,8 +23,28 @@ type sessionTable struct {
 	procs    *processTable
 
 	byToken map[[protocol.TokenSize]byte]*command
+	ended   tokenHistory  // TCP may deliver an abandoned request after its repetition has finished
 	probing bool          // the ticker of probeCallers is running
 	bound   chan struct{} // restarts that ticker; capacity 1
+}
+
+// historySize is the number of ended sessions that a tokenHistory is sure to remember.
+const historySize = 1 << 14
+
+// tokenHistory is the set of recent tokens, in two generations.
+type tokenHistory struct {
+	current, previous map[[protocol.TokenSize]byte]bool
+}
+
+func (h *tokenHistory) add(token [protocol.TokenSize]byte) {
+	if h.current == nil || len(h.current) == historySize {
+		h.current, h.previous = map[[protocol.TokenSize]byte]bool{}, h.current
+	}
+	h.current[token] = true
+}
+
+func (h *tokenHistory) has(token [protocol.TokenSize]byte) bool {
+	return h.current[token] || h.previous[token]
 }
 
 // bind gives c a resumable link over conn. If the command is already running, the caller missed the reply; bind then
@@ -39,13 +59,23 @@ func (st *sessionTable) bind(c *command, conn net.Conn) bool {
 		return true
 	}
 	if f := st.resume(c.from, protocol.ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
-		_ = conn.Close()
+		closeWith(conn, f)
 	}
 	return false
 }
 
-// register adds c under its token and gives it a stream. It returns nil if the token is in use.
+// closeWith sends a failure and closes conn.
+func closeWith(conn net.Conn, f *Failure) {
+	_ = conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
+	_, _ = conn.Write(f.Frame())
+	_ = conn.Close()
+}
+
+// register adds c under its token and gives it a stream. It returns nil if the token has been used.
 func (st *sessionTable) register(c *command) *resume.Stream {
+	if st.procs.inherited[sessionDigest(c.req.Session.Token)] != 0 {
+		return nil
+	}
 	return st.registerStream(c, &resume.Stream{})
 }
 
@@ -57,7 +87,7 @@ func (st *sessionTable) registerStream(c *command, s *resume.Stream) *resume.Str
 		st.probing = true
 		poll.Wake(st.bound)
 	}
-	if st.byToken[c.req.Session.Token] != nil {
+	if st.byToken[c.req.Session.Token] != nil || st.ended.has(c.req.Session.Token) {
 		return nil
 	}
 	st.byToken[c.req.Session.Token] = c
@@ -79,6 +109,9 @@ func (st *sessionTable) unbind(c *command) {
 	defer st.mu.Unlock()
 	if t := c.req.Session.Token; st.byToken[t] == c {
 		delete(st.byToken, t)
+		if c.committed == nil { // a migration has its own commit protocol
+			st.ended.add(t)
+		}
 	}
 }
 
@@ -103,7 +136,8 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	st.mu.Lock()
 	c := st.byToken[r.Session.Token]
 	mine := c != nil && c.from == from && c.req.Spec.UID == r.UID
-	if mine {
+	outdated := mine && c.conn.(resumableLink).Outdated(r.Received) // the request was delayed in the network
+	if mine && !outdated {
 		c.req.Session = r.Session
 		c.journal.Update(func(s *persist.State) { s.Session = r.Session })
 	}
@@ -113,6 +147,9 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	}
 	if !mine {
 		return protocol.Failf(errno.NotFound, st.c.Node, "the command no longer exists and its result is unknown")
+	}
+	if outdated {
+		return protocol.Failf(errno.Invalid, st.c.Node, "the requested output is no longer buffered")
 	}
 	c.decide(true)
 	c.resumed.Store(true)

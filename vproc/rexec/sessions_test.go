@@ -1,0 +1,42 @@
+package rexec
+
+import (
+	"io"
+	"log/slog"
+	"net"
+	"testing"
+
+	"ssi/internal/resume"
+	"ssi/vproc/rexec/protocol"
+)
+
+// TestDelayedRequests checks requests that TCP delivers after their caller has repeated them on another connection.
+func TestDelayedRequests(t *testing.T) {
+	env := &daemonEnv{handlers: newHandlers(1, ""), log: slog.New(slog.DiscardHandler)}
+	table := &sessionTable{daemonEnv: env, procs: &processTable{daemonEnv: env},
+		byToken: map[[protocol.TokenSize]byte]*command{}}
+	newCommand := func() *command {
+		return &command{from: 2, req: &protocol.Request{Session: protocol.Session{Token: [16]byte{1}}}}
+	}
+	connect := func() net.Conn {
+		ours, theirs := net.Pipe()
+		t.Cleanup(func() { _ = ours.Close() })
+		go func() { _, _ = io.Copy(io.Discard, theirs) }()
+		return ours
+	}
+	running, stream := newCommand(), resume.Continue(0, 100) // the caller has confirmed 100 bytes
+	table.registerStream(running, stream)
+	if err := stream.Attach(connect(), 100); err != nil {
+		t.Fatal(err)
+	}
+	if table.bind(newCommand(), connect()) {
+		t.Error("a running command was started again")
+	}
+	if _, err := stream.Write(protocol.Frame(protocol.KindStdout, 'x')); err != nil {
+		t.Errorf("the request ended the running command: %v", err)
+	}
+	table.unbind(running)
+	if table.bind(newCommand(), connect()) {
+		t.Error("a finished command was started again")
+	}
+}
