@@ -36,6 +36,7 @@ type faultRecorder struct {
 	polls   map[id.Node]time.Time // when each supervisor last reported
 	shm     string                // the current object in /dev/shm; "" after an operation on it has failed
 	lastShm string                // the object that workers use
+	errors  []string              // since takeErrors
 	audit   bool                  // the last fault is over
 }
 
@@ -69,9 +70,12 @@ func newFaultRecorder(t *testing.T, workloads []string, trace io.Writer) *faultR
 	r := &faultRecorder{t: t, trace: trace, objects: map[string]*objectHistory{}, failed: map[string]bool{},
 		states: map[nodeWorker]*workerState{}, polls: map[id.Node]time.Time{}}
 	for _, name := range workloads {
-		if name == "migrate" {
+		switch name {
+		case "migrate":
 			r.workers = append(r.workers, name+"/move")
-		} else {
+		case "onnode":
+			r.workers = append(r.workers, name+"/start", name+"/echo")
+		default:
 			r.workers = append(r.workers, name+"/read", name+"/write")
 		}
 	}
@@ -157,7 +161,10 @@ func (r *faultRecorder) record(s *workerSession, e faultEvent) error {
 	switch e.Kind {
 	case "violation":
 		return errors.New(e.Text)
-	case "error":
+	case "error", "refused": // a refused migration leaves its process unharmed
+		if e.Kind == "error" {
+			r.errors = append(r.errors, fmt.Sprintf("%s on node %d: %s", e.Worker, s.node, e.Text))
+		}
 		state.errors++
 		state.lastError = e.Text
 		return nil
@@ -174,6 +181,12 @@ func (r *faultRecorder) record(s *workerSession, e faultEvent) error {
 		state.lastAck, s.object = s.op.id, ""
 	}
 	return history.apply(s.op, e)
+}
+
+// takeErrors returns the errors and deaths of workers since the last call.
+func (r *faultRecorder) takeErrors() (list []string) {
+	r.with(func() { list, r.errors = r.errors, nil })
+	return list
 }
 
 // stalled describes the workers that have not completed an operation with an ID above since, by workload.

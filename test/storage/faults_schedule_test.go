@@ -84,8 +84,8 @@ type faultSchedule struct {
 	deck   []int
 }
 
-// injectNext injects one or two faults, and returns when it is time to end them.
-func (s *faultSchedule) injectNext(c *faultRun) {
+// injectNext injects one or two faults, and returns their names when it is time to end them.
+func (s *faultSchedule) injectNext(c *faultRun) (names []string) {
 	if len(s.deck) == 0 {
 		s.deck = s.random.Perm(len(s.kinds))
 	}
@@ -98,6 +98,7 @@ func (s *faultSchedule) injectNext(c *faultRun) {
 		n, peer := id.Node(nodes[0]+1), id.Node(nodes[1]+1)
 		c.logf("%s: node %d, peer %d", s.kinds[i].name, n, peer)
 		testkit.Must(c.T, s.kinds[i].inject(n, peer))
+		names = append(names, s.kinds[i].name)
 	}
 	// Most faults end shortly before or after a node's lease of 3 s. Some outlast the 45 s until an expulsion.
 	duration := s.between(time.Second, 9*time.Second)
@@ -105,6 +106,7 @@ func (s *faultSchedule) injectNext(c *faultRun) {
 		duration += 44 * time.Second
 	}
 	<-time.After(duration)
+	return names
 }
 
 func (s *faultSchedule) between(low, high time.Duration) time.Duration {

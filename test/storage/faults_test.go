@@ -22,7 +22,7 @@ import (
 
 const (
 	faultNodes      = 3
-	faultWorkloads  = "sqlite-wal,sqlite-rollback,lmdb,append,rename,counter,root-counter,shm,migrate"
+	faultWorkloads  = "sqlite-wal,sqlite-rollback,lmdb,append,rename,counter,root-counter,shm,migrate,onnode"
 	faultSupervisor = "/usr/bin/python3 -B /srv/faults/supervisor.py"
 )
 
@@ -33,6 +33,7 @@ type faultRun struct {
 	seed          uint64
 	boots         map[id.Node]int // the boot of each node that has the disk and the recorder's socket
 	stopListening map[id.Node]func()
+	incarnations  map[id.Node]id.Incarnation // after the last repair
 	shmObjects    int
 	diskFull      bool
 }
@@ -44,7 +45,11 @@ func TestFaults(t *testing.T) {
 	if os.Getenv("SSI_TEST_FAULTS") == "" {
 		t.Skip("skipped: it needs the machine to itself; `make test-all AREA=faults` and a step of `make test` run it")
 	}
-	duration, err := time.ParseDuration(os.Getenv("SSI_TEST_FAULTS"))
+	var duration time.Duration
+	rounds, err := strconv.Atoi(os.Getenv("SSI_TEST_FAULTS"))
+	if err != nil {
+		duration, err = time.ParseDuration(os.Getenv("SSI_TEST_FAULTS"))
+	}
 	testkit.Must(t, err)
 	pattern, err := regexp.Compile(os.Getenv("SSI_TEST_FAULT_KINDS"))
 	testkit.Must(t, err)
@@ -53,11 +58,12 @@ func TestFaults(t *testing.T) {
 	if len(schedule.kinds) == 0 {
 		t.Fatalf("no fault matches %q", pattern)
 	}
+	tally := &faultTally{strict: rounds > 0}
+	defer tally.summarize(c)
 	defer c.recorder.summarize()
 	c.repair()
-	for end := time.Now().Add(duration); time.Now().Before(end); {
-		schedule.injectNext(c)
-		c.repair()
+	for end := time.Now().Add(duration); time.Now().Before(end) || tally.rounds < rounds; {
+		tally.playRound(c, &schedule)
 	}
 
 	c.logf("final blackout and audit of the disk")
@@ -70,7 +76,8 @@ func startFaultRun(t *testing.T) *faultRun {
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32())), 10, 64)
 	testkit.Must(t, err)
 	t.Logf("SSI_TEST_SEED=%d", seed)
-	c := &faultRun{seed: seed, boots: map[id.Node]int{}, stopListening: map[id.Node]func(){}}
+	c := &faultRun{seed: seed, boots: map[id.Node]int{}, stopListening: map[id.Node]func(){},
+		incarnations: map[id.Node]id.Incarnation{}}
 	c.reservedDisk = startReserved(t, "512M", func(o *lab.Options) { o.Seed, o.Former = seed, os.Getenv("SSI_TEST_BINARY") })
 	c.MountShared("rw")
 	c.heldBy(2)
@@ -166,9 +173,11 @@ func (c *faultRun) restoreWorkers() bool {
 	for _, n := range harness.FirstNodes(faultNodes) {
 		c.revive(n)
 		s, err := harness.Call[api.ClusterStatus](c.Context(), c.Cluster, n, api.MethodClusterStatus, api.StatusParams{})
-		if self, _ := s.Find(n); err != nil || !s.Serving || self.State != api.Up {
+		self, _ := s.Find(n)
+		if err != nil || !s.Serving || self.State != api.Up {
 			return false
 		}
+		c.incarnations[n] = self.Incarnation
 	}
 	c.diskFull = c.diskFull && !c.attempt(1, "test -d /srv/d/lmdb; rm -f /srv/d/filler; sync /srv/d")
 	r := c.recorder

@@ -371,7 +371,7 @@ class Migrate(Workload):
         self.verify(block)
         self.send(block)
         self.verify(block)
-        self.report("error" if migrate.returncode else "ack", text=refusal.strip())
+        self.report("refused" if migrate.returncode else "ack", text=refusal.strip())
 
     def verify(self, block):
         want = self.absorb(block)
@@ -379,6 +379,37 @@ class Migrate(Workload):
             raise EOFError("the child closed its connection")
         if got != want:
             raise Violation(f"corrupt: process {self.child} has a wrong checksum after a move to node {self.node}")
+
+
+class Onnode(Workload):
+    """cat runs on another node: start runs it once for each block, and echo keeps it running."""
+
+    pause, cat = 2, None
+
+    def spawn(self):
+        node = random.choice([n for n in NODES if n != NODE])
+        pipe = subprocess.PIPE
+        return subprocess.Popen(["onnode", str(node), "cat"], stdin=pipe, stdout=pipe, stderr=pipe)
+
+    def start(self):
+        self.begin()
+        cat, block = self.spawn(), random.randbytes(10000)
+        self.verify(cat, block, *cat.communicate(block))
+
+    def echo(self):
+        self.begin()
+        self.cat, block = self.cat or self.spawn(), random.randbytes(10000)
+        self.cat.stdin.write(block)
+        self.cat.stdin.flush()
+        got = self.cat.stdout.read(len(block))
+        self.verify(self.cat, block, got, len(got) < len(block) and self.cat.communicate()[1])
+
+    def verify(self, cat, want, got, message):
+        if cat.returncode and want.startswith(got):
+            raise ChildProcessError(f"status {cat.returncode}: {message}")
+        if got != want:
+            raise Violation(f"corrupt: cat returned {len(got)} wrong bytes for {len(want)}, status {cat.returncode}")
+        self.report("ack")
 
 
 ALL = {
@@ -391,4 +422,5 @@ ALL = {
     "root-counter": RootCounter,
     "shm": SharedMemory,
     "migrate": Migrate,
+    "onnode": Onnode,
 }
