@@ -11,6 +11,7 @@ import (
 
 	"ssi/applet"
 	"ssi/internal/id"
+	"ssi/internal/pty"
 	"ssi/internal/sys"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/rexec"
@@ -30,6 +31,11 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 		}
 		opts.Surrogate = len(r.Env) == 0 // else it wants another view, which this process does not have
 		opts.Small = new(r.Complaint())
+		opts.Waiting = func(cause string) {
+			if pty.IsTerminal(os.Stderr) {
+				fmt.Fprintf(os.Stderr, "%s: waiting for node %d: %s\n", r.Name, r.Node, cause)
+			}
+		}
 	}
 	if r.Pin { // the command inherits that; package signal leaves this one to the runtime
 		if _, err := sys.SetAction(rexec.SIGMIGRATE, sys.Ignore()); err != nil {

@@ -108,7 +108,8 @@ func Open(c Config) (s *Space, err error) {
 		RestartSpawn: c.Keep.RestartSpawn, Log: c.Log, Fenced: "the node is starting",
 		View:  func() (*os.File, error) { return procfs.View(c.Keep) },
 		Lease: c.Cluster.NodeLease(), KeepsContext: c.KeepsContext,
-		Alive: func(n id.Node) bool { return c.Cluster.Members().Load().Get(n).State.Alive() },
+		Alive:         func(n id.Node) bool { return c.Cluster.Members().Load().Get(n).State.Alive() },
+		IncarnationOf: s.incarnationOf,
 	}); err != nil {
 		return nil, err
 	}
@@ -185,6 +186,14 @@ func Open(c Config) (s *Space, err error) {
 		return relay.Handle(ctx, call)
 	})
 	return s, nil
+}
+
+// incarnationOf is rexec.Config.IncarnationOf. A node that is leaving waits for no other.
+func (s *Space) incarnationOf(n id.Node) id.Incarnation {
+	if node := s.cluster.Members().Load().Get(n); node.State.Alive() && !node.Info.Witness && !s.cluster.Leaving() {
+		return node.Incarnation
+	}
+	return 0
 }
 
 // drained returns why this node accepts no new work, or "" if it is not leaving the cluster.

@@ -32,6 +32,10 @@ type ExecRequest struct {
 	Token []byte `json:"token,omitempty"`
 	// Again says that a request with this Token has had no answer.
 	Again bool `json:"again,omitempty"`
+	// Wait says that the caller waits for the end of a network outage; see ExecReply.Retry.
+	Wait bool `json:"wait,omitempty"`
+	// Incarnations repeats ExecReply.Incarnations in a request with Again.
+	Incarnations string `json:"incarnations,omitempty"`
 	// Securebits are the caller's, for which nobody else can ask the kernel (capabilities(7)); they
 	// only take away.
 	Securebits uint32 `json:"securebits,omitempty"`
@@ -84,6 +88,11 @@ type ExecReply struct {
 	// Lasting tells that the command outlives the connection, as the Token of the request
 	// asks for.
 	Lasting bool `json:"lasting,omitempty"`
+	// Retry, if not empty, is why a request with Wait could not be sent yet. No frames follow.
+	Retry string `json:"retry,omitempty"`
+	// Incarnations identifies the incarnations of both nodes, for a request with Wait. While they last, the request
+	// can be repeated without running the command twice.
+	Incarnations string `json:"incarnations,omitempty"`
 }
 
 // Term is the caller's terminal: the command's starts with the same modes and

@@ -81,3 +81,45 @@ func TestRestartAfterCrashes(t *testing.T) {
 	}
 	finish()
 }
+
+// TestStartDuringOutage checks that onnode waits for the end of an outage, and then runs its command once.
+func TestStartDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	start := func(n id.Node, name string) { c.StartJob(n, name, "onnode 3 sh -c 'echo "+name+" >>/run/ran'") }
+	c.Must(2, "onnode", "3", "true") // leaves a stream for the next command
+	isolate(c, 1)
+	isolate(c, 2)
+	start(2, "sent")
+	start(1, "dialed")
+	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
+	start(2, "fenced")
+	terminal := c.OpenTerminal(2)
+	terminal.Type("onnode 3 sh -c 'echo canceled >>/run/ran'\n")
+	terminal.Expect(`onnode: waiting for node 3: `)
+	terminal.Type("\x03")
+	terminal.Expect(`READY> $`)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.ExpectEqual("output", c.WaitJob(2, "sent")+c.WaitJob(1, "dialed")+c.WaitJob(2, "fenced"), "")
+	c.ExpectEqual("runs", strings.TrimSpace(c.Must(3, "sort", "/run/ran")), "dialed\nfenced\nsent")
+}
+
+// TestStartNotRepeatedAfterDeath checks that an unanswered request is not sent to a node that has forgotten it.
+func TestStartNotRepeatedAfterDeath(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.Must(2, "onnode", "3", "true")
+	testkit.Must(t, c.Cut(c.Context(), 3, 2, true))
+	c.StartJob(2, "job", "onnode 3 touch /run/ran || echo result $?")
+	c.WaitOutput(3, "ls /run", "ran")
+	isolate(c, 2)
+	c.WaitState(1, 2, api.Down)
+	testkit.Must(t, c.Crash(c.Context(), 3))
+	testkit.Must(t, c.StartNode(c.Context(), 3))
+	c.WaitStatus(3, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	if out := c.WaitJob(2, "job"); !strings.Contains(out, "result 255") {
+		t.Errorf("got %q, want status 255", out)
+	}
+	c.Must(3, "test", "!", "-e", "/run/ran")
+}

@@ -20,6 +20,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
+	"ssi/internal/retry"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 )
@@ -47,10 +48,13 @@ type Options struct {
 	Surrogate bool
 	// Small lets rexecd shrink this process to a few pages and take over its work, in which case Run does not return.
 	// It requires Surrogate and the process's own standard streams.
-	Small  *api.Complaint
-	Stdin  io.Reader // nil for /dev/null; only an *os.File can be a terminal
-	Stdout io.Writer // nil: discarded
-	Stderr io.Writer // nil: discarded
+	Small *api.Complaint
+	// Waiting, if set, makes Run wait while Node is a member but cannot be reached. It is called once, with the cause,
+	// if that takes long.
+	Waiting func(cause string)
+	Stdin   io.Reader // nil for /dev/null; only an *os.File can be a terminal
+	Stdout  io.Writer // nil: discarded
+	Stderr  io.Writer // nil: discarded
 }
 
 // ExitStatus is how a command ended.
@@ -94,6 +98,9 @@ func (h *Here) Error() string { return "node " + h.Node.String() + " is the loca
 // startTimeout bounds connecting to the node daemon and starting the relay.
 const startTimeout = 15 * time.Second
 
+// waitNoticeTime is how long a caller waits for a node before it calls Options.Waiting.
+const waitNoticeTime = 3 * time.Second
+
 // startTries is how often a request is sent if the node daemon keeps restarting. The token prevents a second start.
 const startTries = 3
 
@@ -130,11 +137,7 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, reply, err := s.upgrade(ctx, api.ExecRun, req)
-	for try := 1; try < startTries && errors.Is(err, api.ErrEnded); try++ {
-		req.Again = true
-		conn, reply, err = s.upgrade(ctx, api.ExecRun, req)
-	}
+	conn, reply, err := s.submit(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -147,11 +150,31 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 		return nil, &Here{reply.Node}
 	case reply.Lasting:
 		l := resumableLink{&resume.Stream{}}
-		s.conn, s.request = l, req
+		s.conn, s.request, req.Incarnations = l, req, reply.Incarnations
 		return s, l.Attach(conn, 0)
 	}
 	s.conn = newPlainLink(conn)
 	return s, nil
+}
+
+// submit sends a request to the node daemon until that has passed it on.
+func (c *caller) submit(ctx context.Context, req *api.ExecRequest) (net.Conn, *api.ExecReply, error) {
+	began, tries, reported := time.Now(), 1, false
+	for range retry.Until(ctx, reconnectMinDelay, reconnectMaxDelay) {
+		conn, reply, err := c.upgrade(ctx, api.ExecRun, req)
+		if errors.Is(err, api.ErrEnded) && tries < startTries {
+			req.Again, tries = true, tries+1
+			continue
+		}
+		if err != nil || reply.Retry == "" {
+			return conn, reply, err
+		}
+		if _ = conn.Close(); !reported && time.Since(began) > waitNoticeTime {
+			c.opts.Waiting(reply.Retry)
+			reported = true
+		}
+	}
+	return nil, nil, context.Cause(ctx)
 }
 
 // upgrade calls a method of the node daemon that hands over the connection.
@@ -188,7 +211,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	}
 	req := &api.ExecRequest{Node: o.Node, Argv: protocol.JoinNUL(o.Argv), Path: []byte(o.Path),
 		Env: protocol.JoinNUL(env),
-		Dir: []byte(dir), Umask: umask(o.Surrogate)}
+		Dir: []byte(dir), Umask: umask(o.Surrogate), Wait: o.Waiting != nil}
 	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
 		req.Securebits = uint32(bits)
 	}

@@ -44,6 +44,9 @@ type Config struct {
 	Drained func() string
 	// Alive reports whether a node is a member, even if it is unreachable now. If nil, all nodes are.
 	Alive func(id.Node) bool
+	// IncarnationOf returns the incarnation of a member that runs commands, and 0 for other nodes. If it is nil, new
+	// commands do not wait for the end of an outage.
+	IncarnationOf func(id.Node) id.Incarnation
 	// Lease is how long commands of other nodes may run without a node daemon. 0 means forever.
 	Lease time.Duration
 	// Places records where commands run. It may be nil.

@@ -42,9 +42,11 @@ type relay struct {
 	// reconnecting is set until the command has answered a caller that reconnects. If the caller closes meanwhile, it
 	// may only have abandoned this attempt.
 	reconnecting atomic.Bool
-	// starting is set until a new command has answered. Its caller must not repeat the request after an outage,
-	// because the other node may have run and forgotten it. It is owned by copyToCaller.
+	// starting is set until a new command has answered. It is owned by copyToCaller.
 	starting bool
+	// incarnations is api.ExecReply.Incarnations. Without it, the caller of a starting command must not repeat its
+	// request after an outage, because the other node may have run and forgotten it.
+	incarnations string
 
 	closed       atomic.Bool // all outputs are closed
 	migrated     atomic.Bool // the command has left node
@@ -52,39 +54,6 @@ type relay struct {
 	closeMu      sync.Mutex  // held to set callerClosed, and by writers other than copyToCommand
 	callerClosed atomic.Bool // KindCallerClosed was sent
 	reusable     bool        // the stream can carry another command; owned by copyToCaller
-}
-
-// relay runs req on a node for the caller of call.
-func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *protocol.Request,
-	in *api.ExecRequest) error {
-	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, starting: true,
-		failState: newFailState()}
-	r.reconnecting.Store(in.Again)
-	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
-		return f.Err
-	}
-	defer s.leave(r, &s.relays)
-	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
-	defer cancel()
-	defer r.releaseLocks()
-	if err := r.addLocks(req); err != nil {
-		return errno.New(errno.Unavailable, "", s.c.Node, "list the inherited locks: %w", err)
-	}
-	if err := r.open(ctx, req); err != nil {
-		if s.hasLeft(node) { // the caller need not try again
-			return errno.New(errno.NotFound, "", node,
-				"left the cluster or never joined it; `ssi cluster` lists the nodes")
-		}
-		return err
-	}
-	return r.serve(call, func() (net.Conn, error) {
-		if r.resumable {
-			if conn := s.shrink(&call.Peer, in, req, r.locks == nil || r.locks.ended); conn != nil {
-				return conn, nil
-			}
-		}
-		return call.Upgrade(api.ExecReply{Lasting: r.resumable})
-	})
 }
 
 // hasLeft reports whether a node has left the cluster.
@@ -222,6 +191,10 @@ func (r *relay) answered() {
 func (r *relay) send(b []byte) error {
 	if len(b) == 0 {
 		return nil
+	}
+	if r.incarnations != "" && r.incarnations != r.s.incarnations(r.node) {
+		_ = r.remote.Close()
+		return errno.New(errno.Stale, "", r.node, "left the cluster while %s was starting", r.name)
 	}
 	_ = r.remote.SetWriteDeadline(time.Now().Add(protocol.OpenTimeout))
 	if _, err := r.remote.Write(b); err != nil {
@@ -375,6 +348,9 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 	for {
 		k, data, err := in.Next()
 		r.answered()
+		if k == protocol.KindError {
+			err = r.temporaryRefusal(data)
+		}
 		if err != nil || k == protocol.KindStreamFree {
 			r.reusable = err == nil
 			r.disconnectCaller(local, err)
@@ -431,7 +407,7 @@ func (r *relay) disconnectCaller(local net.Conn, err error) {
 		return
 	}
 	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() &&
-		(r.starting || !errors.Is(r.failure.Err, errSuspended)) {
+		(r.starting && r.incarnations == "" || !errors.Is(r.failure.Err, errSuspended)) {
 		_ = local.SetWriteDeadline(time.Now().Add(protocol.CloseTimeout))
 		r.waker.beforeSend(protocol.KindError)
 		_, _ = local.Write(r.connectionError(err).Frame())
