@@ -70,19 +70,23 @@ func TestRejoinAfterLoss(t *testing.T) {
 func TestDeathClosesSockets(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
-	for _, crash := range []func(){
-		func() { restartRexecd(c) },
-		func() { testkit.Must(t, c.Crash(c.Context(), 2)) },
+	for _, test := range []struct {
+		crash func()
+		want  string
+	}{
+		{func() { restartRexecd(c) }, "0"}, // the relayed pipe ends the process, and its kernel closes the socket
+		{func() { testkit.Must(t, c.Crash(c.Context(), 2)) }, "cat: -: Connection reset by peer\n1"},
 	} {
 		c.StartJob(1, "server", `/usr/bin/python3 -uc 'import os, socket
 s = socket.create_server(("", 7001)); print(os.getpid())
 peer = s.accept(); print("connected"); s.accept()' 3>&1 >&2 | cat`)
 		c.WaitMatch(1, "cat /run/server", `^\d+\n$`)
-		c.StartJob(3, "client", "! bash -c 'cat </dev/tcp/10.85.0.1/7001'")
+		c.StartJob(3, "client", "bash -c 'cat </dev/tcp/10.85.0.1/7001; echo $?'")
 		c.WaitOutput(1, "cat /run/server", "connected")
 		c.Script(1, "migrate 2 $(head -n 1 /run/server)")
-		crash()
+		test.crash()
 		c.WaitJob(1, "server")
-		c.ExpectEqual("client", c.WaitJob(3, "client"), "cat: -: Connection reset by peer")
+		c.ExpectEqual("client", c.WaitJob(3, "client"), test.want)
+		c.WaitMatch(1, "ss -Htn state listening state established sport = :7001 | wc -l", "^0")
 	}
 }

@@ -1,9 +1,11 @@
 package survival_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
+	"ssi/internal/id"
 	"ssi/test/harness"
 )
 
@@ -147,4 +149,18 @@ func TestRexecdHungAtHome(t *testing.T) {
 	c.StopDaemon(1, "rexecd")
 	c.Must(2, "pkill", "-xf", "sleep 9006")
 	c.ExpectEqual("job", c.WaitJob(1, "job"), "a\nb\n9")
+}
+
+// TestRexecdKilledSockets: migrated TCP and UDP sockets survive a crash of rexecd on their host and on their owner.
+func TestRexecdKilledSockets(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3, "echoes.py")
+	victims := []id.Node{2, 1, 1, 2}
+	c.StartJob(1, "job", fmt.Sprint("/usr/bin/python3 /srv/echoes.py ", len(victims)))
+	for i, n := range victims {
+		c.WaitMatch(1, "cat /run/job", fmt.Sprint("status|ok ", i))
+		c.KillDaemon(n, "rexecd")
+		c.Script(1, fmt.Sprint("onnode 2 true; touch /run/next.", i))
+	}
+	c.WaitJob(1, "job")
 }

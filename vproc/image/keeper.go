@@ -87,7 +87,12 @@ func loopedOf(r *Restorer, f *File) (int, error) {
 func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }
 
 // NeedsKeeper reports whether the process has sockets, pipes or files that work only while a Keeper serves them.
-func (p *Process) NeedsKeeper() bool { return slices.ContainsFunc(p.Files, isKept) }
+// It ignores those for whose description from Keeper.Take exempt returns true.
+func (p *Process) NeedsKeeper(exempt func(description []byte) bool) bool {
+	return slices.ContainsFunc(p.Files, func(f *File) bool {
+		return isKept(f) && (f.Kind != kindSteered || !exempt(f.Data))
+	})
+}
 
 func isKept(f *File) bool {
 	return f.Kind == kindSteered || f.Kind == kindLooped || f.Kind == kindServed

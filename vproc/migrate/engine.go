@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -53,14 +54,16 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	if err := e.steering.Revive(); err != nil {
 		e.log.Error("cannot recover the sockets of an interrupted migration", "op", "migrate", "err", err)
 	}
-	if err := e.steering.ReportLostGuests(); err != nil {
-		e.log.Error("cannot release the migrated sockets of the previous rexecd", "op", "migrate", "err", err)
-	}
 	return e
 }
 
-// Recover takes over the post-copy state that a previous rexecd left in the file descriptor store.
-func (eng *Engine) Recover(keep *keeper.Client) error { return eng.pages.Recover(keep) }
+// Recover takes over the sockets and post-copy state that a previous rexecd left in the file descriptor store.
+func (eng *Engine) Recover(keep *keeper.Client) error {
+	if err := errors.Join(eng.steering.Recover(keep), eng.steering.ReportLostGuests()); err != nil {
+		eng.log.Error("cannot recover the migrated sockets of the previous rexecd", "op", "migrate", "err", err)
+	}
+	return eng.pages.Recover(keep)
+}
 
 // Serve serves a connection from the node daemon. If its type is unrelated to migration, Serve returns false and
 // leaves the connection untouched.

@@ -127,8 +127,9 @@ func (a *Arrival) comeHome(in *arriving) (err error) {
 	return sys.Control(r.holder, func(old int) error {
 		return socket.Replace(old, in.flow.Local.addrPort(), func() error {
 			if err = in.make(nil); err != nil {
-				_, _ = unix.Close(in.fd), r.holder.Close()
-				in.fd, _ = -1, r.place(in.flow)
+				_ = unix.Close(in.fd)
+				s.setHolder(r, nil)
+				in.fd, _ = -1, s.place(in.flow, r)
 			}
 			return err
 		})

@@ -43,6 +43,8 @@ type leaving struct {
 	flow  flow
 	guest *guest // nil: it is of this node
 	taken bool
+
+	relayed bool // it is one end of a relay's connection
 }
 
 // Depart begins one.
@@ -125,6 +127,7 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 		return nil, err
 	}
 	l.taken, f.Socket, f.Owner = true, l.State, uint32(d.s.c.Node)
+	l.relayed = f.Substitute != nil
 	if l.guest != nil {
 		f.Owner = uint32(l.guest.owner)
 	}
@@ -250,7 +253,7 @@ func (d *Departure) End(left bool) {
 			l.guest.release(l)
 		default:
 			l.Mute(l.fd)
-			r.moving, r.since = false, time.Now()
+			r.moving, r.since, r.relayed = false, time.Now(), l.relayed
 			s.hold(l.flow, r, l.fd)
 		}
 	}

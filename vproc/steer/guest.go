@@ -5,12 +5,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 )
 
@@ -30,6 +32,7 @@ type guest struct {
 	*netns
 	owner  id.Node
 	urgent chan struct{} // of capacity 1: a report is wanted
+	box    *keeper.Box   // see storeGuest; may be nil
 
 	tunnel   *tunnel        // what is sent waits in it until it is connected
 	marks    map[flow]*mark // sockets that are not simply here
@@ -59,6 +62,11 @@ func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 		}
 		return g, nil
 	}
+	return s.newGuest(owner, nil)
+}
+
+// newGuest serves an owner's sockets in a namespace, or in a new one if that is nil. The lock is held.
+func (s *Steering) newGuest(owner id.Node, namespace *os.File) (*guest, error) {
 	if err := s.recordOwner(owner); err != nil {
 		s.c.Log.Warn("cannot record a socket's owner; it would keep the port after a crash of rexecd",
 			"op", "steer", "peer", owner, "err", err)
@@ -69,12 +77,13 @@ func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 		marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
 	s.c.Connect(owner)
 	made := make(chan error, 1)
-	s.wg.Go(func() { g.run(made) })
+	s.wg.Go(func() { g.run(namespace, made) })
 	if err := <-made; err != nil {
 		cancel()
 		return nil, fmt.Errorf("create a network namespace for sockets of node %d: %w", owner, err)
 	}
 	s.guests[owner] = g
+	s.warnLost(s.storeGuest(g))
 	s.wg.Go(func() { reader(readTap).each(g.tap, func(p packet) { s.takeFromSocket(g, p) }) })
 	s.wg.Go(func() {
 		defer cancel()
@@ -160,7 +169,9 @@ func (s *Steering) report(g *guest) bool {
 		if g.connected() || g.orphaned {
 			s.forgetOwner(g.owner)
 		}
-		delete(s.guests, g.owner)
+		if delete(s.guests, g.owner); g.box != nil {
+			g.box.Drop()
+		}
 		return false
 	}
 	return true

@@ -10,8 +10,9 @@ import (
 	"ssi/internal/proc"
 )
 
-// A crash cuts the guests off, but their owners cannot tell that from a broken tunnel. They would keep the ports
-// reserved and the peers waiting. So Config.OwnersDir has a file for each owner that may have routes to this node.
+// A crash cuts the guests off if their namespace cannot be recovered. Their owners cannot tell that from a broken
+// tunnel, and would keep the ports reserved and the peers waiting. So Config.OwnersDir has a file for each owner that
+// may have routes to this node.
 
 func (s *Steering) recordOwner(owner id.Node) error {
 	if s.c.OwnersDir == "" {
@@ -26,7 +27,7 @@ func (s *Steering) forgetOwner(owner id.Node) {
 	}
 }
 
-// ReportLostGuests starts to tell the owners of an earlier Steering's guests that those sockets are gone. It is called
+// ReportLostGuests starts to tell the owners of unrecovered guests that those sockets are gone. It is called
 // once, before any migration.
 func (s *Steering) ReportLostGuests() error {
 	if err := os.MkdirAll(s.c.OwnersDir, 0o700); err != nil {
@@ -36,6 +37,9 @@ func (s *Steering) ReportLostGuests() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, owner := range owners {
+		if s.guests[id.Node(owner)] != nil {
+			continue
+		}
 		g, failed := s.guestOf(id.Node(owner))
 		if err = errors.Join(err, failed); failed == nil {
 			g.moves, g.used, g.crashed = 0, time.Now(), true

@@ -34,12 +34,16 @@ type netns struct {
 	ctx    context.Context // ends that
 }
 
-// run makes it, tells made, and then makes calls until its ctx ends.
-func (n *netns) run(made chan<- error) {
+// run creates the namespace or enters an existing one, tells made, and then makes calls until its ctx ends.
+func (n *netns) run(existing *os.File, made chan<- error) {
 	_ = sys.OnThread(func() error {
 		n.emitter = emitter{-1, -1}
-		err := unix.Unshare(unix.CLONE_NEWNET)
-		for _, step := range []func() error{n.open, setRoutes, setRules} {
+		steps := []func() error{func() error { return unix.Unshare(unix.CLONE_NEWNET) }, n.open, setRoutes, setRules}
+		if existing != nil {
+			steps = []func() error{func() error { return unix.Setns(int(existing.Fd()), unix.CLONE_NEWNET) }, n.open}
+		}
+		var err error
+		for _, step := range steps {
 			if err == nil {
 				err = step()
 			}

@@ -32,6 +32,7 @@ type route struct {
 	since   time.Time // that was last said
 	moving  bool      // it is still here, or here again, and a move is going to say what becomes of it
 	learned bool      // a guest has accepted it, and no report has had it yet
+	relayed bool      // it belongs to a relay, which ends with this daemon
 	v6only  bool
 	holder  *os.File // the placeholder; nil: that of its listener
 	queue   [][]byte
@@ -161,8 +162,8 @@ func (s *Steering) claim(node id.Node, f flow, learned bool) bool {
 // it would go on sending what it has, and give up some day.
 func (s *Steering) hold(f flow, r *route, fd int) {
 	if f.connection() {
-		_ = r.holder.Close() // if it has one
-		if err := socket.Replace(fd, f.Local.addrPort(), func() error { return r.place(f) }); err != nil {
+		s.setHolder(r, nil)
+		if err := socket.Replace(fd, f.Local.addrPort(), func() error { return s.place(f, r) }); err != nil {
 			s.c.Log.Warn("a migrated connection has no placeholder socket", "op", "steer", "port", f.Local.Port,
 				"err", err)
 		}
@@ -171,21 +172,21 @@ func (s *Steering) hold(f flow, r *route, fd int) {
 	}
 	if !f.udp() {
 		_ = socket.Deafen(fd)
-		r.holder = os.NewFile(uintptr(fd), "placeholder")
+		s.setHolder(r, os.NewFile(uintptr(fd), "placeholder"))
 		return
 	}
 	tellAddresses(fd)
 	_ = unix.SetNonblock(fd, true)
 	holder := os.NewFile(uintptr(fd), "placeholder")
-	r.holder = holder
+	s.setHolder(r, holder)
 	s.wg.Go(func() { datagramsOf(f).each(holder, s.takeDatagram) })
 }
 
 // place gives a connection a placeholder.
-func (r *route) place(f flow) error {
+func (s *Steering) place(f flow, r *route) error {
 	fd, err := socket.Placeholder(f.Local.addrPort(), f.Remote.addrPort())
 	if err == nil {
-		r.holder = os.NewFile(uintptr(fd), "placeholder")
+		s.setHolder(r, os.NewFile(uintptr(fd), "placeholder"))
 	}
 	return err
 }
@@ -216,14 +217,14 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 			continue
 		}
 		if _, listener := s.routeOf(f, true); listener == nil {
-			_ = r.place(f) // else it is reset
+			_ = s.place(f, r) // else it is reset
 		}
 	}
 	for _, r := range gone {
 		for _, b := range r.queue {
 			s.queued -= len(b)
 		}
-		_ = r.holder.Close() // if it has one
+		s.setHolder(r, nil)
 	}
 	s.narrow()
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
 
@@ -41,6 +42,9 @@ type Steering struct {
 
 	files      map[string]int        // that are served, by their keys
 	guestFiles map[string]*guestFile // by their mounts
+
+	namespaces   *keeper.Shelf // nil before Recover
+	placeholders *keeper.FileSet
 }
 
 // New makes a Steering. The caller must close it.
@@ -80,6 +84,7 @@ func (s *Steering) HangUp() { s.cancel() }
 func (s *Steering) Close() {
 	s.cancel()
 	s.mu.Lock()
+	s.placeholders = nil // the stored ones are for the next daemon
 	s.drop(func(flow, *route) bool { return true })
 	for r := range s.relays {
 		ring(r.alarm)
