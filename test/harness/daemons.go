@@ -25,19 +25,20 @@ const (
 	spareMemory = 24 << 10
 )
 
-// Usage is the number of open descriptors and the resident memory, in KiB, of a process.
-type Usage struct{ Files, Memory int }
+// Usage is the number of open descriptors, the resident memory in KiB, and the number of threads of a process.
+type Usage struct{ Files, Memory, Threads, PID int }
 
 // DaemonUsage returns the resource usage of PID 1 and the other daemons of node n, by name.
 func (c *Cluster) DaemonUsage(n id.Node) map[string]Usage {
 	c.T.Helper()
 	out := c.Must(n, "sh", "-c", `for p in 1 $(pgrep -P 1 -x ssi); do
-		echo $(tr '\0' ' ' </proc/$p/cmdline | cut -d ' ' -f 2) $(ls /proc/$p/fd | wc -l) $(awk '/^VmRSS/ {print $2}' /proc/$p/status); done`)
+		echo $(tr '\0' ' ' </proc/$p/cmdline | cut -d ' ' -f 2) $(ls /proc/$p/fd | wc -l) \
+			$(awk '/^(VmRSS|Threads)/ {print $2}' /proc/$p/status) $p; done`)
 	roles := map[string]Usage{}
 	for line := range strings.Lines(out) {
 		var name string
 		var s Usage
-		if _, err := fmt.Sscan(line, &name, &s.Files, &s.Memory); err != nil {
+		if _, err := fmt.Sscan(line, &name, &s.Files, &s.Memory, &s.Threads, &s.PID); err != nil {
 			c.T.Fatalf("node %d: %q: %v", n, line, err)
 		}
 		roles[name] = s
