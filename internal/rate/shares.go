@@ -8,27 +8,27 @@ type Shares struct {
 }
 
 // Allows reports whether a user may take another of limit units.
-func (s *Shares) Allows(uid uint32, limit int) bool {
-	free := Available(uid, limit) - s.total
-	if uid == 0 {
-		return free > 0
-	}
-	return s.held[uid] < 3*free
+func (s *Shares) Allows(uid uint32, limit int) bool { return s.AllowsN(uid, 1, limit) }
+
+// AllowsN reports whether a user may take n more of limit units. It is true if n is not positive.
+func (s *Shares) AllowsN(uid uint32, n, limit int) bool {
+	free := Available(uid, limit) - s.total - (n - 1) // before the last unit is taken
+	return n <= 0 || free > 0 && (uid == 0 || s.held[uid]+n-1 < 3*free)
 }
 
 // Add charges a unit to a user, even beyond the user's share.
-func (s *Shares) Add(uid uint32) {
+func (s *Shares) Add(uid uint32) { s.AddN(uid, 1) }
+
+// Remove undoes Add.
+func (s *Shares) Remove(uid uint32) { s.AddN(uid, -1) }
+
+// AddN is Add for n units. A negative n returns units.
+func (s *Shares) AddN(uid uint32, n int) {
 	if s.held == nil {
 		s.held = map[uint32]int{}
 	}
-	s.total++
-	s.held[uid]++
-}
-
-// Remove undoes Add.
-func (s *Shares) Remove(uid uint32) {
-	s.total--
-	if s.held[uid]--; s.held[uid] == 0 {
+	s.total += n
+	if s.held[uid] += n; s.held[uid] == 0 {
 		delete(s.held, uid)
 	}
 }

@@ -26,3 +26,13 @@ func TestShares(t *testing.T) {
 		t.Errorf("after releasing everything, the first user got %d", n)
 	}
 }
+
+func TestSharesOfManyUnits(t *testing.T) {
+	var s Shares
+	if !s.AllowsN(1, 720, 1024) || s.AllowsN(1, 721, 1024) || !s.AllowsN(0, 1024, 1024) || s.AllowsN(0, 1025, 1024) {
+		t.Error("AllowsN differs from repeated calls of Allows")
+	}
+	if s.AddN(1, 2000); !s.AllowsN(1, 0, 1024) || !s.AllowsN(1, -1, 1024) {
+		t.Error("a user beyond the limit may not keep or return units")
+	}
+}
