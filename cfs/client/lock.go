@@ -113,7 +113,7 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 		note(none)
 		q.releaseLost(n, none)
 	}
-	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l}
+	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, UID: q.UID}
 	if q.Op == fuse.Setlkw && l.Type != lock.Unlock {
 		r.Flags = rpc.Wait
 		defer context.AfterFunc(q.Context(context.Background()), func() {

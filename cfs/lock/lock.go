@@ -4,12 +4,13 @@
 //
 // The package is deterministic and has no clock, mutex or goroutine. The caller serialises calls.
 //
-// A node may have 65,536 locks and 16,384 waiters. The cost of a call grows with the number of locks and waiters on
-// its file. Deadlock detection examines at most 1,024 owners. Only Force, Reclaim and Inherit may leave two
-// conflicting locks.
+// A node may have maxLocks locks and maxWaiters waiters, of which each user has a share (shares.go). The cost of a
+// call grows with the number of locks and waiters on its file. Deadlock detection examines at most 1,024 owners. Only
+// Force, Reclaim and Inherit may leave two conflicting locks.
 package lock
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -20,13 +21,13 @@ import (
 var (
 	ErrConflict = errors.New("a conflicting lock is held")
 	ErrDeadlock = errors.New("waiting for the lock would deadlock")
-	ErrLimit    = errors.New("the node has too many locks")
+	ErrLimit    = errors.New("the user or the node has too many locks")
 )
 
 const (
-	maxLocks   = 1 << 16 // of a node
-	maxWaiters = 1 << 14 // of a node
-	maxSearch  = 1 << 10 // owners
+	maxLocks   = 144 << 10 // of a node
+	maxWaiters = 24 << 10  // of a node
+	maxSearch  = 1 << 10   // owners
 )
 
 // Type is what a lock is for.
@@ -76,6 +77,7 @@ type Table struct {
 	queues  map[string][]*request // oldest first
 	waiters map[id.Node]map[uint64]*request
 	blocked map[owner][]*request
+	shares  map[id.Node]*shares
 }
 
 // New returns a table without locks.
@@ -86,6 +88,7 @@ func New() *Table {
 		queues:  map[string][]*request{},
 		waiters: map[id.Node]map[uint64]*request{},
 		blocked: map[owner][]*request{},
+		shares:  map[id.Node]*shares{},
 	}
 }
 
@@ -101,7 +104,10 @@ func (t *Table) Test(file string, l Lock) (Lock, bool) {
 
 // Set sets, converts or removes a lock, or fails with ErrConflict or ErrLimit. The woken have their locks now. There
 // may be some beside an error: a conversion by flock that fails has dropped the old lock.
-func (t *Table) Set(file string, l Lock) (woken []Waiter, err error) {
+func (t *Table) Set(file string, l Lock) (woken []Waiter, err error) { return t.SetAs(0, file, l) }
+
+// SetAs is Set within the share of a user.
+func (t *Table) SetAs(uid uint32, file string, l Lock) (woken []Waiter, err error) {
 	if _, conflict := t.Test(file, l); conflict {
 		if !l.Flock {
 			return nil, ErrConflict
@@ -110,32 +116,41 @@ func (t *Table) Set(file string, l Lock) (woken []Waiter, err error) {
 		t.Force(file, l)
 		return t.wake(nil, file), ErrConflict
 	}
-	return t.grant(file, l)
+	return t.grant(uid, uid, file, l)
 }
 
 // Inherit sets a lock beside one with a PID that covers it, for a process that moves. Both owners have it then, and
 // others get it when both have let go. It fails with ErrConflict if that one is gone, or with ErrLimit.
 func (t *Table) Inherit(file string, l Lock, pid uint32) (woken []Waiter, err error) {
-	if !slices.ContainsFunc(t.locks[file], func(held Lock) bool { return held.PID == pid && held.Covers(l) }) {
-		return nil, ErrConflict
-	}
-	return t.grant(file, l)
+	return t.InheritAs(0, file, l, pid)
 }
 
-// grant sets a lock within the limit of its node.
-func (t *Table) grant(file string, l Lock) (woken []Waiter, err error) {
+// InheritAs is Inherit within the share of a user. A copy that root makes is charged to the user of the original.
+func (t *Table) InheritAs(uid uint32, file string, l Lock, pid uint32) (woken []Waiter, err error) {
+	for _, held := range t.locks[file] {
+		if held.PID == pid && held.Covers(l) {
+			return t.grant(uid, cmp.Or(uid, t.sharesOf(held.Node).users[holding{file, held.whose()}]), file, l)
+		}
+	}
+	return nil, ErrConflict
+}
+
+// grant sets a lock within the share of uid, and charges it to payer.
+func (t *Table) grant(uid, payer uint32, file string, l Lock) (woken []Waiter, err error) {
 	from, to, now := t.plan(file, l)
-	if more := len(now) - (to - from); more > 0 && t.counts[l.Node]+more > maxLocks {
+	if !t.sharesOf(l.Node).locks.AllowsN(uid, len(now)-(to-from), maxLocks) {
 		return nil, ErrLimit
 	}
-	t.replace(file, l.Node, from, to, now)
+	t.replace(payer, holding{file, l.whose()}, from, to, now)
 	return t.wake(nil, file), nil
 }
 
 // Force sets or removes a lock whatever is in the way, beyond the limit too, and wakes nobody.
-func (t *Table) Force(file string, l Lock) {
+func (t *Table) Force(file string, l Lock) { t.force(0, file, l) }
+
+func (t *Table) force(uid uint32, file string, l Lock) {
 	from, to, now := t.plan(file, l)
-	t.replace(file, l.Node, from, to, now)
+	t.replace(uid, holding{file, l.whose()}, from, to, now)
 }
 
 // Locks is a copy of the locks of a file.
@@ -191,9 +206,10 @@ func overlay(old []Lock, l Lock) []Lock {
 	return now
 }
 
-func (t *Table) replace(file string, node id.Node, from, to int, now []Lock) {
-	t.counts[node] += len(now) - (to - from)
-	store(t.locks, file, slices.Replace(t.locks[file], from, to, now...))
+func (t *Table) replace(uid uint32, h holding, from, to int, now []Lock) {
+	t.counts[h.owner.node] += len(now) - (to - from)
+	t.sharesOf(h.owner.node).charge(uid, h, to-from, len(now))
+	store(t.locks, h.file, slices.Replace(t.locks[h.file], from, to, now...))
 }
 
 // store keeps no empty list.

@@ -18,14 +18,20 @@ type request struct {
 	file string
 	lock Lock
 	tag  uint64
+	uid  uint32
 }
 
 // Wait is Set, but a request that meets a conflict is queued, and is among the woken of a later call. It fails with
 // ErrDeadlock or ErrLimit. It replaces a waiter of the same node and tag.
 func (t *Table) Wait(file string, l Lock, tag uint64) (granted bool, woken []Waiter, err error) {
+	return t.WaitAs(0, file, l, tag)
+}
+
+// WaitAs is Wait within the share of a user.
+func (t *Table) WaitAs(uid uint32, file string, l Lock, tag uint64) (granted bool, woken []Waiter, err error) {
 	t.Cancel(Waiter{l.Node, tag})
 	for {
-		more, err := t.Set(file, l)
+		more, err := t.SetAs(uid, file, l)
 		woken = append(woken, more...)
 		if !errors.Is(err, ErrConflict) {
 			return err == nil, woken, err
@@ -34,10 +40,10 @@ func (t *Table) Wait(file string, l Lock, tag uint64) (granted bool, woken []Wai
 			break
 		}
 	}
-	if len(t.waiters[l.Node]) >= maxWaiters {
+	if !t.sharesOf(l.Node).allowsWaiter(uid) {
 		return false, woken, ErrLimit
 	}
-	r := &request{file, l, tag}
+	r := &request{file, l, tag, uid}
 	if !l.Flock && t.deadlock(r) {
 		return false, woken, ErrDeadlock
 	}
@@ -45,6 +51,7 @@ func (t *Table) Wait(file string, l Lock, tag uint64) (granted bool, woken []Wai
 		t.waiters[l.Node] = map[uint64]*request{}
 	}
 	t.waiters[l.Node][tag] = r
+	t.sharesOf(l.Node).addWaiters(uid, 1)
 	t.queues[file] = append(t.queues[file], r)
 	t.blocked[l.whose()] = append(t.blocked[l.whose()], r)
 	return false, woken, nil
@@ -58,6 +65,7 @@ func (t *Table) Cancel(w Waiter) bool {
 	}
 	is := func(other *request) bool { return other == r }
 	delete(t.waiters[w.Node], w.Tag)
+	t.sharesOf(w.Node).addWaiters(r.uid, -1)
 	store(t.queues, r.file, slices.DeleteFunc(t.queues[r.file], is))
 	store(t.blocked, r.lock.whose(), slices.DeleteFunc(t.blocked[r.lock.whose()], is))
 	return true
@@ -71,16 +79,19 @@ func (t *Table) CancelAll(node id.Node) {
 }
 
 // Reclaim replaces all locks of a node, by force, ends its waits, and only then wakes others. A dead node has none.
+// Locks that the table already has keep their users; the others count as root's.
 func (t *Table) Reclaim(node id.Node, locks map[string][]Lock) []Waiter {
 	t.CancelAll(node)
 	for file, all := range t.locks {
 		store(t.locks, file, slices.DeleteFunc(all, func(l Lock) bool { return l.Node == node }))
 	}
+	users := t.sharesOf(node).users
+	delete(t.shares, node)
 	delete(t.counts, node)
 	for file, all := range locks {
 		for _, l := range all {
 			l.Node = node
-			t.Force(file, l)
+			t.force(users[holding{file, l.whose()}], file, l)
 		}
 	}
 	var woken []Waiter
@@ -90,8 +101,8 @@ func (t *Table) Reclaim(node id.Node, locks map[string][]Lock) []Waiter {
 	return woken
 }
 
-// wake gives their locks to the waiters of a file that nothing blocks any more, oldest first. They were within the
-// limit of waiters, and are not refused for that of locks.
+// wake gives their locks to the waiters of a file that nothing blocks any more, oldest first. Room for these locks
+// was reserved when they began to wait.
 func (t *Table) wake(woken []Waiter, file string) []Waiter {
 	for again := true; again; {
 		again = false
@@ -99,7 +110,7 @@ func (t *Table) wake(woken []Waiter, file string) []Waiter {
 			if _, conflict := t.Test(file, r.lock); !conflict {
 				w := Waiter{r.lock.Node, r.tag}
 				t.Cancel(w)
-				t.Force(file, r.lock)
+				t.force(r.uid, file, r.lock)
 				woken = append(woken, w)
 				again = again || r.lock.Type == Read // it may have replaced a write lock that an older one waits for
 			}

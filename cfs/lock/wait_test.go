@@ -194,7 +194,7 @@ func TestRandomWaits(t *testing.T) {
 			default:
 				granted, more, err := table.Wait(file, l, tag)
 				if woken = more; !granted && err == nil {
-					waiting[Waiter{l.Node, tag}] = request{file, l, tag}
+					waiting[Waiter{l.Node, tag}] = request{file, l, tag, 0}
 				}
 			}
 			for _, w := range woken {

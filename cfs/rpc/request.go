@@ -64,7 +64,7 @@ const (
 	Statfs   // Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes
 	TestLock // File, Lock: Lock
-	SetLock  // File, Lock, Flags (Wait, or Inherit with Offset)
+	SetLock  // File, Lock, UID, Flags (Wait, or Inherit with Offset)
 	Cancel   // Offset (the Tag of a SetLock that waits); no answer
 	Report   // Data, an api.CFSServer in JSON
 	Who      // Name (a path): Data, a list of api.CFSUser in JSON

@@ -34,11 +34,11 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 	case r.Op == rpc.TestLock:
 		reply.Lock, _ = s.locks.Test(r.File, r.Lock)
 	case r.Flags&rpc.Inherit != 0:
-		woken, err = s.locks.Inherit(r.File, r.Lock, uint32(r.Offset))
+		woken, err = s.locks.InheritAs(r.UID, r.File, r.Lock, uint32(r.Offset))
 	case r.Flags&rpc.Wait != 0:
-		granted, woken, err = s.locks.Wait(r.File, r.Lock, r.Tag)
+		granted, woken, err = s.locks.WaitAs(r.UID, r.File, r.Lock, r.Tag)
 	default:
-		woken, err = s.locks.Set(r.File, r.Lock)
+		woken, err = s.locks.SetAs(r.UID, r.File, r.Lock)
 	}
 	switch {
 	case errors.Is(err, lock.ErrConflict):
