@@ -26,7 +26,8 @@
 //
 // # Limits
 //
-// A node uses or owns at most maxFifos FIFOs. Leftover data is limited to maxLeftover bytes.
+// A node uses or owns at most maxFifos FIFOs. Leftover data is limited to maxLeftover bytes. Users have shares of
+// both; a FIFO is charged to the user who opened it first on the node.
 //
 // The package must never open an end of a FIFO except on behalf of a program. Doing so would unblock the other end or
 // make it see end of file.

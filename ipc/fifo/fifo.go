@@ -18,6 +18,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -31,7 +32,7 @@ const (
 	methodFull, methodWrites  = "ssi.ipc.Fifo/Full", "ssi.ipc.Fifo/Writes"
 	methodResume              = "ssi.ipc.Fifo/Resume" // methodReader for a node whose leftover waits for a link
 	// Seats without readers are given up whenever there are sweepFifos more than after the last time.
-	maxFifos, sweepFifos = 8192, 256
+	maxFifos, sweepFifos = 12288, 256
 	seatDir              = keeper.RunDir + "/fifos"
 )
 
@@ -45,10 +46,11 @@ type fifos struct {
 	stop    context.CancelFunc
 	wg      sync.WaitGroup
 
-	mu    sync.Mutex
-	table map[special.File]*fifo
-	swept int // how many were left
-	kept  int // bytes of all leftovers
+	mu      sync.Mutex
+	table   map[special.File]*fifo
+	swept   int         // how many were left
+	entries rate.Shares // of table, for the fifos that were opened on this node
+	kept    rate.Shares // bytes of leftovers
 }
 
 // fifo is what this node knows of one.
@@ -56,6 +58,9 @@ type fifo struct {
 	file  special.File
 	name  string
 	users int // of this structure
+
+	charged bool   // it counts in fifos.entries
+	uid     uint32 // its first opener on this node, who is charged for it and its leftovers
 
 	seat      seat
 	readers   door
@@ -140,7 +145,33 @@ func (s *fifos) put(f *fifo) {
 	defer s.mu.Unlock()
 	if f.users--; f.users == 0 && f.seat == noSeat && len(f.writers.openers) == 0 {
 		delete(s.table, f.file)
+		if f.charged {
+			s.entries.Remove(f.uid)
+		}
 	}
+}
+
+// getFor is get for a user's open. It fails with ENFILE if the fifo is not in use and the user has no share left.
+func (s *fifos) getFor(uid uint32, file special.File) (*fifo, error) {
+	f := s.get(file)
+	charged := s.charge(f, uid)
+	s.sweep(!charged)
+	if !charged && !s.charge(f, uid) {
+		s.put(f)
+		return nil, unix.ENFILE
+	}
+	return f, nil
+}
+
+// charge charges a fifo to a user unless it is already charged. It reports false if the user has no share left.
+func (s *fifos) charge(f *fifo, uid uint32) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !f.charged && s.entries.Allows(uid, maxFifos) {
+		f.charged, f.uid = true, uid
+		s.entries.Add(uid)
+	}
+	return f.charged
 }
 
 // prepare makes ready what an open needs.
@@ -155,10 +186,10 @@ func (s *fifos) prepare(ctx context.Context, u special.Use) error {
 	if err != nil || !permitted(u, who) {
 		return err // the kernel refuses
 	}
-	if err := s.sweep(); err != nil {
+	f, err := s.getFor(who.EUID, u.File)
+	if err != nil {
 		return err
 	}
-	f := s.get(u.File)
 	defer s.put(f)
 	s.mu.Lock()
 	f.name = u.Name
@@ -194,11 +225,11 @@ func permitted(u special.Use, who sys.Identity) bool {
 	return sys.Deputize(who, calls) == nil && calls[0].Ret == 0
 }
 
-// sweep forgets the fifos that nobody uses, from time to time.
-func (s *fifos) sweep() error {
+// sweep forgets the fifos that nobody uses, from time to time or if forced.
+func (s *fifos) sweep(force bool) {
 	var all []*fifo
 	s.mu.Lock()
-	if len(s.table) >= min(s.swept+sweepFifos, maxFifos) {
+	if force || len(s.table) >= s.swept+sweepFifos {
 		s.swept = len(s.table)
 		for _, f := range s.table {
 			f.users++
@@ -207,7 +238,7 @@ func (s *fifos) sweep() error {
 		}
 	}
 	if s.mu.Unlock(); all == nil {
-		return nil
+		return
 	}
 	s.vacate(all...)
 	for _, f := range all {
@@ -215,10 +246,7 @@ func (s *fifos) sweep() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.swept = len(s.table); s.swept >= maxFifos {
-		return unix.ENFILE
-	}
-	return nil
+	s.swept = len(s.table)
 }
 
 func (f *fifo) seatFile() string { return filepath.Join(seatDir, url.PathEscape(string(f.file))) }
@@ -227,11 +255,12 @@ func (f *fifo) seatFile() string { return filepath.Join(seatDir, url.PathEscape(
 type seatNote struct {
 	Seat    seat     `json:"seat"`
 	Readers []opener `json:"readers"` // that may be blocked in their open: nothing else shows these
+	UID     uint32   `json:"uid,omitempty"`
 }
 
 // note stores a seat.
 func (f *fifo) note() error {
-	text, err := json.Marshal(seatNote{f.seat, f.readers.openers})
+	text, err := json.Marshal(seatNote{f.seat, f.readers.openers, f.uid})
 	if err == nil {
 		err = os.WriteFile(f.seatFile(), text, 0o600)
 	}
@@ -255,6 +284,8 @@ func (s *fifos) recall() {
 		note := seatNote{Seat: theSeat}
 		_ = json.Unmarshal(text, &note) // it was killed while it wrote
 		f.seat, f.readers.openers = note.Seat, note.Readers
+		f.charged, f.uid = true, note.UID
+		s.entries.Add(f.uid)
 		s.put(f)
 	}
 }

@@ -26,7 +26,7 @@ import (
 
 const (
 	// maxLeftover is how many bytes a node keeps for all fifos; each write counts writeCost more.
-	maxLeftover, writeCost = 128 << 20, 32
+	maxLeftover, writeCost = 192 << 20, 32
 	// askTime limits a question to a writers' node that no open waits for, and the pause between two.
 	askTime = 5 * time.Second
 )
@@ -36,6 +36,7 @@ const (
 type leftover struct {
 	relay.Leftover
 	size int
+	uid  uint32 // is charged for size
 }
 
 // keepLeftover is End.Keep for a link from a node, which may be this one.
@@ -54,10 +55,11 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 		_ = unix.Close(l.FD)
 		return
 	}
-	if s.kept+l.size > maxLeftover {
+	if !s.kept.AllowsN(f.uid, l.size, maxLeftover) {
 		l.Data, l.size, l.Lost = nil, 0, true
 	}
-	f.leftovers[from], s.kept = l, s.kept+l.size
+	f.leftovers[from], l.uid = l, f.uid
+	s.kept.AddN(l.uid, l.size)
 	s.start(f, func() { s.watchLeftover(f, from, l) })
 }
 
@@ -89,7 +91,8 @@ func (s *fifos) takeLeftover(f *fifo, from id.Node) (data [][]byte) {
 	if l := f.leftovers[from]; l != nil {
 		delete(f.leftovers, from)
 		_ = unix.Close(l.FD)
-		data, l.Data, s.kept = l.Data, nil, s.kept-l.size
+		data, l.Data = l.Data, nil
+		s.kept.AddN(l.uid, -l.size)
 	}
 	return data
 }

@@ -123,10 +123,21 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	if err := s.pruneLeftovers(ctx, f); err != nil {
 		return nil, err
 	}
-	err := s.dial(ctx, f, from.Node, relay.Nobody(), needsWriter)
+	err := s.dial(ctx, f, from.Node, s.linkUser(f), needsWriter)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return wrapperspb.Bool(f.outlet != nil), err
+}
+
+// linkUser returns the user whose share of the links is used when a reader calls this node's writers.
+func (s *fifos) linkUser(f *fifo) sys.Identity {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	who := relay.Nobody()
+	if f.charged {
+		who.EUID = f.uid
+	}
+	return who
 }
 
 // stopped reports whether an outlet has closed its end before end-of-file, because the readers had closed.
