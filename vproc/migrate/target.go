@@ -60,7 +60,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 		protocol.Refuse(conn, protocol.Failf(errno.Invalid, eng.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	t := &target{Arrival: eng.steering.Arrive(), engine: eng, pid: req.Spec.Place.PID,
+	t := &target{Arrival: eng.steering.Arrive(req.Spec.UID), engine: eng, pid: req.Spec.Place.PID,
 		atHome: header.Home == eng.c.Node,
 		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
 	t.query.Session.Inode, req.Exact = header.Inode, header.Exact

@@ -16,6 +16,7 @@ import (
 // Arrival is the files of one process that is to come here. End must be called. It is for one goroutine.
 type Arrival struct {
 	s       *Steering
+	uid     uint32 // is charged for relays
 	guests  map[id.Node]*guest
 	sockets []*arriving
 	relays  []*relay
@@ -33,9 +34,9 @@ type arriving struct {
 	route *route // it comes home; without either it has no address
 }
 
-// Arrive begins one.
-func (s *Steering) Arrive() *Arrival {
-	return &Arrival{s: s, guests: map[id.Node]*guest{}}
+// Arrive begins one for a process of a user.
+func (s *Steering) Arrive(uid uint32) *Arrival {
+	return &Arrival{s: s, uid: uid, guests: map[id.Node]*guest{}}
 }
 
 // Reopen makes the file that Departure.Take has described, which does nothing before End. The caller closes it.

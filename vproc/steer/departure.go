@@ -28,6 +28,7 @@ type Departure struct {
 
 	s          *Steering
 	pid, pidfd int
+	uid        uint32 // is charged for relays and routes
 	sockets    []*leaving
 	relays     []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
 
@@ -53,7 +54,12 @@ func (s *Steering) Depart(pid int) (*Departure, error) {
 	if err != nil {
 		return nil, fmt.Errorf("process %d: %w", pid, err)
 	}
-	return &Departure{s: s, pid: pid, pidfd: pidfd}, nil
+	user, err := userOf(pid)
+	if err != nil {
+		_ = unix.Close(pidfd)
+		return nil, fmt.Errorf("process %d: %w", pid, err)
+	}
+	return &Departure{s: s, pid: pid, pidfd: pidfd, uid: user.UID}, nil
 }
 
 // PID is that of the process that holds the files: this one.
@@ -173,7 +179,7 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 	if l.fd, err = dup(fd); err != nil {
 		return nil, err
 	}
-	if err := d.s.divert(l); err != nil {
+	if err := d.s.divert(l, d.uid); err != nil {
 		_ = unix.Close(l.fd)
 		return nil, err
 	}
@@ -190,7 +196,7 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 func dup(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) }
 
 // divert finds out whose a socket is, and gives it a route or a mark.
-func (s *Steering) divert(l *leaving) error {
+func (s *Steering) divert(l *leaving, uid uint32) error {
 	cookie, err := usock.Namespace(l.fd)
 	if err != nil {
 		return err
@@ -213,7 +219,7 @@ func (s *Steering) divert(l *leaving) error {
 	if ours, err := usock.Namespace(s.raw.four); err != nil || ours != cookie {
 		return cmp.Or(err, errors.New("the socket belongs to another network namespace"))
 	}
-	return s.park(l.flow, l.State)
+	return s.park(l.flow, l.State, uid)
 }
 
 // End tells whether the process has left. If not, it still stands still, and all is as it was.
@@ -291,7 +297,7 @@ func (s *Steering) stay(l *leaving) {
 		g.flush(m)
 	} else {
 		r := s.routes[l.flow]
-		delete(s.routes, l.flow)
+		s.removeRoute(l.flow)
 		s.flush(r)
 	}
 	_ = unix.Close(l.fd)

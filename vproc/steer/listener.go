@@ -28,6 +28,7 @@ const backlogTime = 5 * time.Millisecond
 // left is a real listener that its process has left.
 type left struct {
 	listener, channel int
+	uid               uint32      // of its process; is charged for its connections
 	file              string      // on CFS, if it may follow
 	draining          *time.Timer // nil: this node is the home of that
 }
@@ -63,7 +64,7 @@ func (s *Steering) passConnection(conn int, l *left) error {
 	var description []byte
 	err := socket.ErrBusy
 	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {
-		d := &Departure{s: s, pidfd: -1}
+		d := &Departure{s: s, pidfd: -1, uid: l.uid}
 		description, err = d.take(conn, true, false, &File{})
 		d.End(err == nil)
 	}
@@ -109,7 +110,7 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 	case errors.Is(err, unix.ECONNREFUSED):
 		return end
 	case err == nil:
-		a := s.Arrive()
+		a := s.Arrive(f.uid)
 		err = a.adopt(&file, near)
 		a.End(err == nil)
 	}

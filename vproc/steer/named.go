@@ -27,6 +27,7 @@ const lookTime = 100 * time.Millisecond
 // forwarder is the end of a channel on the node of the process. While it is halted its fields say all.
 type forwarder struct {
 	*Named
+	uid      uint32 // of its process; is charged for its connections
 	inode    uint64 // of the substitute
 	channel  int
 	file     int // where the substitute is bound; -1: its name is abstract
@@ -113,7 +114,7 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 // serveNamed serves the real socket until the channel ends.
 func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credentials) {
 	if named.Type != unix.SOCK_DGRAM {
-		s.passConnections(&left{listener: kept, channel: channel, file: named.Follows.GetFile()})
+		s.passConnections(&left{listener: kept, channel: channel, uid: user.UID, file: named.Follows.GetFile()})
 	} else if err := s.serveDatagrams(kept, channel, user); err != nil {
 		s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
 	}
@@ -121,7 +122,8 @@ func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credenti
 
 // reopenNamed takes the substitute of a channel, and returns that of the socket.
 func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
-	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1}
+	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1,
+		uid: a.uid}
 	a.forwarders, fd = append(a.forwarders, f), -1
 	open := func() (err error) {
 		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {

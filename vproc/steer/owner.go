@@ -19,7 +19,7 @@ import (
 
 const (
 	// maxRoutes is how many sockets of a node may live on others.
-	maxRoutes = 1 << 16
+	maxRoutes = 96 << 10
 	// parkTime is how long a socket may be on its way: until then it has a placeholder.
 	parkTime = 2 * time.Minute
 	// resetAttempts is how often the peer of a lost connection is probed. Linux answers at most twice a second.
@@ -34,6 +34,7 @@ type route struct {
 	learned bool      // a guest has accepted it, and no report has had it yet
 	relayed bool      // it belongs to a relay, which ends with this daemon
 	v6only  bool
+	uid     uint32   // is charged for it
 	holder  *os.File // the placeholder; nil: that of its listener
 	queue   [][]byte
 }
@@ -41,20 +42,30 @@ type route struct {
 // The methods of this file want Steering.mu to be held, unless they are exported or say otherwise.
 
 // park has the packets of a socket of this node wait.
-func (s *Steering) park(f flow, state *socket.State) error {
+func (s *Steering) park(f flow, state *socket.State, uid uint32) error {
 	if s.routes[f] != nil {
 		return errors.New("another socket has the same address, or is being migrated")
 	}
-	if len(s.routes) >= maxRoutes {
-		return fmt.Errorf("the limit of %d sockets migrated from this node is reached", maxRoutes)
+	if !s.routeUsers.Allows(uid, maxRoutes) {
+		return fmt.Errorf("user %d has reached the limit of sockets migrated from this node", uid)
 	}
 	if !f.udp() {
 		if err := s.raw.want(f.Local.Port); err != nil {
 			return err
 		}
 	}
-	s.routes[f] = &route{moving: true, v6only: state.Option(unix.SOL_IPV6, unix.IPV6_V6ONLY) != 0}
+	s.addRoute(f, &route{uid: uid, moving: true, v6only: state.Option(unix.SOL_IPV6, unix.IPV6_V6ONLY) != 0})
 	return nil
+}
+
+func (s *Steering) addRoute(f flow, r *route) {
+	s.routes[f] = r
+	s.routeUsers.Add(r.uid)
+}
+
+func (s *Steering) removeRoute(f flow) {
+	s.routeUsers.Remove(s.routes[f].uid)
+	delete(s.routes, f)
 }
 
 // openCapture is for the first socket that leaves.
@@ -147,11 +158,12 @@ func (s *Steering) emit(from id.Node, p packet) {
 func (s *Steering) claim(node id.Node, f flow, learned bool) bool {
 	r := s.routes[f]
 	if r == nil {
-		if _, listener := s.routeOf(f, true); listener == nil || !f.connection() || len(s.routes) >= maxRoutes {
+		_, listener := s.routeOf(f, true)
+		if listener == nil || !f.connection() || !s.routeUsers.Allows(listener.uid, maxRoutes) {
 			return false
 		}
-		r = &route{}
-		s.routes[f] = r
+		r = &route{uid: listener.uid}
+		s.addRoute(f, r)
 	}
 	r.node, r.since, r.learned = node, time.Now(), learned
 	s.flush(r)
@@ -205,7 +217,7 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 	var gone []*route
 	for f, r := range s.routes {
 		if !r.moving && match(f, r) {
-			delete(s.routes, f)
+			s.removeRoute(f)
 			gone = append(gone, r)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 const (
 	// maxRelays is how many a node has; each takes a thread.
-	maxRelays = 1024
+	maxRelays = 1536
 	// maxMessage is the usual size of a buffer. A longer message gets a larger one.
 	maxMessage = 256 << 10
 	// lengthSize is the bytes of the length that is before each message.
@@ -86,14 +86,15 @@ func (r *relay) close() {
 
 func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 
-// admit counts a new one.
-func (s *Steering) admit(r *relay) error {
+// admit charges a new relay to a user.
+func (s *Steering) admit(r *relay, uid uint32) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.relays) >= maxRelays {
-		return fmt.Errorf("node %d relays %d pipes and sockets, which is the limit", s.c.Node, maxRelays)
+	if !s.relayUsers.Allows(uid, maxRelays) {
+		return fmt.Errorf("user %d has reached the limit of relayed pipes and sockets on node %d", uid, s.c.Node)
 	}
-	s.relays[r] = true
+	s.relays[r] = uid
+	s.relayUsers.Add(uid)
 	return nil
 }
 
@@ -101,7 +102,10 @@ func (s *Steering) admit(r *relay) error {
 func (s *Steering) end(r *relay) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.relays, r)
+	if uid, admitted := s.relays[r]; admitted {
+		s.relayUsers.Remove(uid)
+		delete(s.relays, r)
+	}
 	r.close()
 }
 

@@ -8,6 +8,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 )
 
 // Config is what a Steering works with.
@@ -35,7 +36,9 @@ type Steering struct {
 	queued  int                 // bytes in their queues
 	tunnels map[id.Node]*tunnel // to where their sockets live
 	guests  map[id.Node]*guest  // by their owners
-	relays  map[*relay]bool
+	relays  map[*relay]uint32   // with the user who is charged
+
+	relayUsers, routeUsers rate.Shares
 
 	forwarders map[uint64]*forwarder // that run, by the inodes of their substitutes
 	draining   map[*left]bool        // listeners that have followed their processes
@@ -50,7 +53,7 @@ type Steering struct {
 // New makes a Steering. The caller must close it.
 func New(c Config) *Steering {
 	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
-		relays: map[*relay]bool{}, files: map[string]int{}, guestFiles: map[string]*guestFile{},
+		relays: map[*relay]uint32{}, files: map[string]int{}, guestFiles: map[string]*guestFile{},
 		draining: map[*left]bool{}, forwarders: map[uint64]*forwarder{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s

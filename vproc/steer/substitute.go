@@ -56,7 +56,7 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 	ours, far, err := connectedPair()
 	r, failed := newRelay(near, ours, int(sub.Type), sub.Writes, sub.Reads)
 	r.file, r.shared, d.relays = inode, !alone, append(d.relays, r)
-	if err = cmp.Or(err, failed, r.markFifo(), d.s.admit(r)); err != nil {
+	if err = cmp.Or(err, failed, r.markFifo(), d.s.admit(r, d.uid)); err != nil {
 		_ = unix.Close(far)
 		return nil, -1, err
 	}
@@ -213,7 +213,7 @@ func (a *Arrival) relay(sub *Substitute, near, far int) error {
 	if r.inode, err = sys.Inode(near); err == nil && r.kind == unix.SOCK_SEQPACKET {
 		err = roomForMessages(near)
 	}
-	if err = cmp.Or(err, err1, err2, a.s.admit(r)); err != nil {
+	if err = cmp.Or(err, err1, err2, a.s.admit(r, a.uid)); err != nil {
 		return err
 	}
 	for r.writeNear() {
