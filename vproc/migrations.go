@@ -19,7 +19,7 @@ const (
 )
 
 // maxSignalRequests limits the queue of migrations requested by SIGMIGRATE.
-const maxSignalRequests = 1024
+const maxSignalRequests = 1536
 
 // signalRequest is a migration requested by SIGMIGRATE.
 type signalRequest struct {
@@ -74,28 +74,25 @@ func (m migrations) handleSignal(c *call.Caller, pid id.PID, value *int32) unix.
 	if rexec.MayMove(pid, a.by) != nil {
 		return unix.EPERM
 	}
-	select {
-	case m.signalRequests <- a:
-		return 0
-	default:
+	if !m.signalRequests.Put(a.by.UID, a) {
 		return unix.EAGAIN
 	}
+	return 0
 }
 
-// serveSignalRequests performs the queued migrations one at a time until ctx ends.
+// serveSignalRequests performs the queued migrations one at a time, for each user in turn, until ctx ends.
 func (m migrations) serveSignalRequests(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
+		a, ok := m.signalRequests.Get(ctx)
+		if !ok {
 			return
-		case a := <-m.signalRequests:
-			err := errors.New("no such node")
-			if to, ok := m.target(ctx, a.pid, a.node); ok {
-				err = m.rexec.Move(ctx, a.pid, to, a.by)
-			}
-			if err != nil {
-				m.log.Info("migration requested by SIGMIGRATE failed", "op", "migrate", "pid", a.pid, "err", err)
-			}
+		}
+		err := errors.New("no such node")
+		if to, ok := m.target(ctx, a.pid, a.node); ok {
+			err = m.rexec.Move(ctx, a.pid, to, a.by)
+		}
+		if err != nil {
+			m.log.Info("migration requested by SIGMIGRATE failed", "op", "migrate", "pid", a.pid, "err", err)
 		}
 	}
 }

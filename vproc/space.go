@@ -16,6 +16,7 @@ import (
 	"ssi/internal/gate"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/rate"
 	"ssi/vproc/launch"
 	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
@@ -74,7 +75,7 @@ type Space struct {
 	level          *leveller.Leveller
 	locations      *place.Table
 	dispatcher     func() int
-	signalRequests chan signalRequest // migrations requested by SIGMIGRATE
+	signalRequests *rate.Queue[signalRequest] // migrations requested by SIGMIGRATE
 
 	programs *loadlist.Watcher // the programs registered for load levelling
 	launcher *launch.Launcher
@@ -85,7 +86,7 @@ type Space struct {
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
 	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk,
-		signalRequests: make(chan signalRequest, maxSignalRequests)}
+		signalRequests: rate.NewQueue[signalRequest](maxSignalRequests)}
 	defer func() {
 		if err != nil {
 			s.Close()

@@ -16,6 +16,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 )
 
@@ -24,7 +25,7 @@ const (
 	maxFile = 4 << 20
 	// maxFetches is how many are read at once: reading a file of a process may
 	// block for as long as the process blocks it.
-	maxFetches = 64
+	maxFetches, maxWaitingFetches = 96, 1024
 	// maxAlso is of how many more processes one question is, maxAlsoBytes what the answers to those may have
 	// in all, and alsoWait how long they are waited for.
 	maxAlso      = 256
@@ -41,7 +42,7 @@ type Fetcher struct {
 
 	self  id.Node
 	dir   *os.File // the plain proc(5) of the node
-	slots chan struct{}
+	slots *rate.Semaphore
 }
 
 // NewFetcher reads from the proc(5) at root. The caller closes the fetcher.
@@ -50,7 +51,7 @@ func NewFetcher(root string) (*Fetcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the process list: %w", err)
 	}
-	return &Fetcher{dir: d, slots: make(chan struct{}, maxFetches)}, nil
+	return &Fetcher{dir: d, slots: rate.NewSemaphore(maxFetches, maxWaitingFetches)}, nil
 }
 
 // closeTime is how long Close waits for reads that cannot be interrupted.
@@ -59,12 +60,10 @@ const closeTime = time.Second
 // Close closes the directory; no call may be running. Reads that a call did not wait
 // for may be, and one that hangs keeps the directory open.
 func (f *Fetcher) Close() error {
-	limit := time.NewTimer(closeTime)
-	defer limit.Stop()
-	for range cap(f.slots) {
-		select {
-		case f.slots <- struct{}{}:
-		case <-limit.C:
+	ctx, cancel := context.WithTimeout(context.Background(), closeTime)
+	defer cancel()
+	for range maxFetches {
+		if f.slots.Acquire(ctx, 0) != nil {
 			return errno.New(errno.Timeout, "read /proc", 0, "a read is blocked")
 		}
 	}
@@ -93,15 +92,13 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 		return nil, errno.New(errno.Invalid, "read /proc", 0, "too many processes in one request: %d",
 			len(req.GetAlso()))
 	}
-	select {
-	case f.slots <- struct{}{}:
-	default:
+	if err := f.slots.Acquire(ctx, c.GetUid()); err != nil {
 		return nil, errno.New(errno.Full, "read /proc", 0,
-			"%d reads are already in progress; a process may be blocking them", maxFetches)
+			"user %d has too many reads in progress; a process may be blocking them", c.GetUid())
 	}
 	read := make(chan *FetchReply, 1+len(also)) // so that it waits for nobody
 	go func() {                                 // reading cannot be interrupted; the slot is held as long as it lasts
-		defer func() { <-f.slots }()
+		defer f.slots.Release(c.GetUid())
 		defer close(read)
 		who := sys.Credentials{UID: c.GetUid(), GID: c.GetGid(), Groups: c.GetGroups()}
 		if err := sys.As(who, func() error { f.all(ctx, req, path, also, read); return nil }); err != nil {

@@ -296,13 +296,13 @@ func TestFetcher(t *testing.T) {
 		}
 	}
 	for range maxFetches { // as many as may be reading are
-		f.slots <- struct{}{}
+		testkit.Must(t, f.slots.Acquire(t.Context(), 0))
 	}
-	if _, err := f.Fetch(t.Context(), &FetchRequest{Caller: root, Pid: two, Path: "statm"}); errno.KindOf(err) != errno.Full {
+	if _, err := f.Fetch(testkit.Canceled(), &FetchRequest{Caller: root, Pid: two, Path: "statm"}); errno.KindOf(err) != errno.Full {
 		t.Errorf("one more: %v", err)
 	}
 	for range maxFetches {
-		<-f.slots
+		f.slots.Release(0)
 	}
 	// Nobody waits longer than it has time.
 	p, err := NewPublisher(proc.dir, 2, nil, nil)

@@ -44,14 +44,16 @@ func (r *Reader) act(who sys.Identity, targets []api.ProcessTarget, call action)
 // one acts on one target. The error is of this process; what the kernel said to the caller is e.
 func (r *Reader) one(who sys.Identity, t api.ProcessTarget, call action) (e syscall.Errno, err error) {
 	if t.StartTicks != 0 {
-		if got, err := r.startTicks(t.PID); err != nil || got != t.StartTicks {
+		if got, err := r.startTicks(who.EUID, t.PID); errno.Is(err, errno.Full) {
+			return unix.EAGAIN, nil
+		} else if err != nil || got != t.StartTicks {
 			return unix.ESRCH, nil // the PID belongs to another process by now
 		}
 	}
 	pids := []id.PID{t.PID}
 	switch {
 	case t.PID < 0:
-		if pids, err = r.group(-t.PID); err != nil {
+		if pids, err = r.group(who.EUID, -t.PID); err != nil {
 			return sys.Errno(err), nil
 		}
 	case r.hidden(t.PID):

@@ -29,8 +29,9 @@
 //
 // # Limits
 //
-// The package allows api.MaxPIDs targets per call, api.MaxArgs bytes per command line, maxScans concurrent listings
-// per node, batchSize processes per message, and maxProcesses processes per node.
+// The package allows api.MaxPIDs targets per call, api.MaxArgs bytes per command line, maxListings concurrent listings
+// per node, batchSize processes per message, and maxProcesses processes per node. Users have shares of the listings,
+// and wait when theirs is used up.
 //
 // The package must never follow the entries that a process controls (exe, cwd, environ, fd), signal PID 0 or -1, or
 // act on a process whose start time differs from the one that the caller supplied.

@@ -138,11 +138,11 @@ func (m *loadMeter) read() (*api.Load, error) {
 // The threads of this very process are none of the load.
 func (m *loadMeter) count() (running, tasks int, err error) {
 	self := id.PID(os.Getpid())
-	s, err := m.r.get()
+	s, err := m.r.get(0)
 	if err != nil {
 		return 0, 0, err
 	}
-	defer m.r.put(s)
+	defer m.r.put(0, s)
 	pids, err := m.r.pids()
 	if err != nil {
 		return 0, 0, err

@@ -151,9 +151,10 @@ func (l *Local) list(ctx context.Context, c *api.Call, req api.ListProcesses) er
 			if !explicit {
 				req.PIDs = ofNode(req.PIDs, n)
 			}
-			moved, err := l.listNode(nctx, n, &req, func(b api.ProcessBatch) error { return send(n, b) })
+			moved, err := l.listNode(nctx, c.Peer.UID, n, &req,
+				func(b api.ProcessBatch) error { return send(n, b) })
 			if err == nil && !explicit {
-				n, err = l.listMoved(nctx, moved, &req, send)
+				n, err = l.listMoved(nctx, c.Peer.UID, moved, &req, send)
 			}
 			if err != nil {
 				_ = send(n, api.ProcessBatch{Error: reason(n, timeout, err)})
@@ -196,7 +197,7 @@ func ofNode(pids []id.PID, n id.Node) []id.PID {
 }
 
 // listNode lists node n, and tells which of the named processes live elsewhere.
-func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
+func (l *Local) listNode(ctx context.Context, uid uint32, n id.Node, req *api.ListProcesses,
 	send func(api.ProcessBatch) error) (moved []*Moved, err error) {
 	pids := make([]int32, len(req.PIDs))
 	for i, p := range req.PIDs {
@@ -220,7 +221,7 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 		}
 		return send(b)
 	}
-	ask := &ListRequest{Pids: pids, Login: req.Login}
+	ask := &ListRequest{Pids: pids, Login: req.Login, Uid: uid}
 	if n == l.cluster.Self() {
 		err = l.node.List(ctx, ask, take)
 		return moved, err

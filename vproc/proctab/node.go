@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 )
 
 // batchSize is how many processes go into one message. With MaxArgs each a batch
@@ -82,7 +83,7 @@ func (n *Node) Close() error {
 }
 
 // List implements the service. It looks at ctx between processes: a read of a
-// file of proc(5) has no deadline (maxScans limits how many can hang).
+// file of proc(5) has no deadline (maxListings limits how many can hang).
 func (n *Node) List(ctx context.Context, req *ListRequest, send func(*ListReply) error) error {
 	if len(req.GetPids()) > api.MaxPIDs {
 		return errno.New(errno.Invalid, "list processes", n.reader.self, "%d processes named; the limit is %d",
@@ -92,6 +93,13 @@ func (n *Node) List(ctx context.Context, req *ListRequest, send func(*ListReply)
 	for i, p := range req.GetPids() {
 		pids[i] = id.PID(p)
 	}
+	uid := req.GetUid()
+	if err := n.reader.listings.Acquire(ctx, uid); errors.Is(err, rate.ErrQueueFull) {
+		return errno.New(errno.Full, "list processes", n.reader.self, "user %d: %w", uid, err)
+	} else if err != nil {
+		return err
+	}
+	defer n.reader.listings.Release(uid)
 	var batch []*ProcessMessage
 	err := n.reader.List(pids, req.GetLogin(), func(p *api.Process) error {
 		if err := ctx.Err(); err != nil {

@@ -44,15 +44,15 @@ func (r *Reader) moved(pids []id.PID) (all []*Moved) {
 
 // group is what stands for a process group here: its negative number, if all its members here are what they
 // seem, else those of them that are.
-func (r *Reader) group(group id.PID) ([]id.PID, error) {
+func (r *Reader) group(uid uint32, group id.PID) ([]id.PID, error) {
 	if r.places == nil {
 		return []id.PID{-group}, nil
 	}
-	s, err := r.get()
+	s, err := r.get(uid)
 	if err != nil {
 		return nil, err
 	}
-	defer r.put(s)
+	defer r.put(uid, s)
 	pids, err := r.pids()
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (r *Reader) group(group id.PID) ([]id.PID, error) {
 
 // listMoved lists what lives elsewhere than at its home, which told so. What moves on
 // meanwhile is left out, as what ends is.
-func (l *Local) listMoved(ctx context.Context, moved []*Moved, req *api.ListProcesses,
+func (l *Local) listMoved(ctx context.Context, uid uint32, moved []*Moved, req *api.ListProcesses,
 	send func(id.Node, api.ProcessBatch) error) (id.Node, error) {
 	by := map[id.Node][]id.PID{}
 	for _, m := range moved {
@@ -85,7 +85,7 @@ func (l *Local) listMoved(ctx context.Context, moved []*Moved, req *api.ListProc
 			return n, errno.New(errno.Full, "list processes", n,
 				"the reply has more migrated processes than were requested")
 		}
-		if _, err := l.listNode(ctx, n, &there, func(b api.ProcessBatch) error {
+		if _, err := l.listNode(ctx, uid, n, &there, func(b api.ProcessBatch) error {
 			b.Load = nil // it is told by those that are asked for themselves
 			return send(n, b)
 		}); err != nil {

@@ -28,6 +28,7 @@ type ListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pids          []int32                `protobuf:"varint,1,rep,packed,name=pids,proto3" json:"pids,omitempty"` // only these; none: all
 	Login         bool                   `protobuf:"varint,2,opt,name=login,proto3" json:"login,omitempty"`      // login_uid is wanted
+	Uid           uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`          // whose share the listing uses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +75,13 @@ func (x *ListRequest) GetLogin() bool {
 		return x.Login
 	}
 	return false
+}
+
+func (x *ListRequest) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
 }
 
 type ListReply struct {
@@ -1116,10 +1124,11 @@ var File_vproc_proctab_processes_proto protoreflect.FileDescriptor
 
 const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\n" +
-	"\x1dvproc/proctab/processes.proto\x12\tssi.vproc\"7\n" +
+	"\x1dvproc/proctab/processes.proto\x12\tssi.vproc\"I\n" +
 	"\vListRequest\x12\x12\n" +
 	"\x04pids\x18\x01 \x03(\x05R\x04pids\x12\x14\n" +
-	"\x05login\x18\x02 \x01(\bR\x05login\"\x98\x01\n" +
+	"\x05login\x18\x02 \x01(\bR\x05login\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\"\x98\x01\n" +
 	"\tListReply\x127\n" +
 	"\tprocesses\x18\x01 \x03(\v2\x19.ssi.vproc.ProcessMessageR\tprocesses\x12*\n" +
 	"\x04load\x18\x02 \x01(\v2\x16.ssi.vproc.LoadMessageR\x04load\x12&\n" +

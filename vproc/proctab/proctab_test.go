@@ -335,25 +335,6 @@ func TestWhere(t *testing.T) {
 	}
 }
 
-func TestTooManyScans(t *testing.T) {
-	n := newNode(t, 2)
-	var held []*scratch
-	for range maxScans {
-		s, err := n.reader.get()
-		testkit.Must(t, err)
-		held = append(held, s)
-	}
-	if err := n.reader.List(nil, false, func(*api.Process) error { return nil }); !errno.Is(err, errno.Full) {
-		t.Errorf("one listing too many: %v, want full", err)
-	}
-	for _, s := range held {
-		n.reader.put(s)
-	}
-	if err := n.reader.List([]id.PID{1}, true, func(*api.Process) error { return nil }); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestLoadAverages(t *testing.T) {
 	at := time.Unix(1000, 0)
 	m := &loadMeter{last: at}

@@ -14,14 +14,17 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/vproc/usage"
 )
 
 const (
-	// maxScans is how many listings may run at a time. A file of proc(5) can
+	// maxListings is how many listings may run at a time. A file of proc(5) can
 	// block for long (cmdline waits for the memory map of its process).
-	maxScans = 16
+	maxListings, maxWaitingListings = 32, 128
+	// maxScans and userScans limit the other scans, which read only stat files and never wait for a client.
+	maxScans, userScans = 64, 16
 	// maxProcesses ends a listing; a window holds half as many PIDs.
 	maxProcesses = 1 << 16
 	// bufSize holds any stat, the part of status that matters, and MaxArgs.
@@ -35,7 +38,8 @@ type Reader struct {
 	dir      *os.File // the proc(5)
 	pageSize uint64
 	ttys     []ttyRange
-	scans    chan struct{}
+	listings *rate.Semaphore
+	scans    rate.Quota
 	scratch  sync.Pool // of *scratch
 	places   Places    // nil: everything lives here
 }
@@ -52,30 +56,26 @@ func NewReader(root string, self id.Node) (*Reader, error) {
 	drivers, _ := os.ReadFile(root + "/tty/drivers") // without it terminals are shown by number
 	return &Reader{
 		self: self, dir: dir, pageSize: uint64(os.Getpagesize()),
-		ttys: parseTTYDrivers(drivers), scans: make(chan struct{}, maxScans),
+		ttys: parseTTYDrivers(drivers), listings: rate.NewSemaphore(maxListings, maxWaitingListings),
+		scratch: sync.Pool{New: func() any { return new(scratch) }},
 	}, nil
 }
 
 // Close closes the directory; no call may be running.
 func (r *Reader) Close() error { return r.dir.Close() }
 
-// get starts a scan, or fails if too many run.
-func (r *Reader) get() (*scratch, error) {
-	select {
-	case r.scans <- struct{}{}:
-	default:
+// get starts a scan for a user, or fails if too many run. The daemon's own scans count as root's.
+func (r *Reader) get(uid uint32) (*scratch, error) {
+	if !r.scans.Take(uid, maxScans, userScans) {
 		return nil, errno.New(errno.Full, "list processes", r.self,
-			"%d listings are running already; one of its processes may be blocking them", maxScans)
+			"user %d has too many scans in progress; a process may be blocking them", uid)
 	}
-	if s, ok := r.scratch.Get().(*scratch); ok {
-		return s, nil
-	}
-	return new(scratch), nil
+	return r.scratch.Get().(*scratch), nil
 }
 
-func (r *Reader) put(s *scratch) {
+func (r *Reader) put(uid uint32, s *scratch) {
 	r.scratch.Put(s)
-	<-r.scans
+	r.scans.Give(uid)
 }
 
 // clocks relates the ticks of stat(5) to now.
@@ -100,11 +100,9 @@ func now() (clocks, error) {
 // them, or those in pids. A process that ends meanwhile is left out. f must not
 // keep the pointer. An error of f ends the list.
 func (r *Reader) List(pids []id.PID, login bool, f func(*api.Process) error) error {
-	s, err := r.get()
-	if err != nil {
-		return err
-	}
-	defer r.put(s)
+	s := r.scratch.Get().(*scratch)
+	defer r.scratch.Put(s)
+	var err error
 	if len(pids) == 0 {
 		if pids, err = r.pids(); err != nil {
 			return err
@@ -199,12 +197,12 @@ func (r *Reader) process(s *scratch, pid id.PID, c clocks, login bool, p *api.Pr
 }
 
 // startTicks is when process pid started, in ticks since boot.
-func (r *Reader) startTicks(pid id.PID) (uint64, error) {
-	s, err := r.get()
+func (r *Reader) startTicks(uid uint32, pid id.PID) (uint64, error) {
+	s, err := r.get(uid)
 	if err != nil {
 		return 0, err
 	}
-	defer r.put(s)
+	defer r.put(uid, s)
 	var p api.Process
 	err = r.stat(s, pid, "stat", &p)
 	return p.StartTicks, err

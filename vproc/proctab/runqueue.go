@@ -62,11 +62,11 @@ func (n *Node) Recent() float64 {
 // looked at. f gets what is in stat(5), with the age on this node, and must not keep the pointer.
 func (n *Node) Runnable(f func(p *api.Process, threads int)) (int, error) {
 	r, self := n.reader, id.PID(os.Getpid())
-	s, err := r.get()
+	s, err := r.get(0)
 	if err != nil {
 		return 0, err
 	}
-	defer r.put(s)
+	defer r.put(0, s)
 	pids, err := r.pids()
 	if err != nil {
 		return 0, err

@@ -26,8 +26,8 @@ import (
 // number, or 0.
 const methodCheck = "ssi.rexecve.Check"
 
-// maxChecks is how many checks for others a node makes at a time.
-const maxChecks = 64
+// maxChecks is how many checks for others a node makes at a time. Users who have used their share wait.
+const maxChecks, maxWaitingChecks = 96, 1024
 
 // maxQuestion is the longest encoded question.
 const maxQuestion = 16*unix.PathMax + 12*call.MaxGroups
@@ -81,19 +81,17 @@ func (s *Server) ServeCheck(ctx context.Context, b []byte) (unix.Errno, error) {
 	if err != nil {
 		return 0, errno.New(errno.Invalid, "rexecve", s.cfg.Self, "%w", err)
 	}
-	select {
-	case s.checks <- struct{}{}:
-	default:
-		return 0, errno.New(errno.Full, "rexecve", s.cfg.Self, "%d checks are already in progress", maxChecks)
+	if err := s.checks.Acquire(ctx, q.UID); err != nil {
+		return 0, errno.New(errno.Full, "rexecve", s.cfg.Self, "user %d has too many checks in progress", q.UID)
 	}
 	if !s.add() {
-		<-s.checks
+		s.checks.Release(q.UID)
 		return 0, errno.New(errno.Unavailable, "rexecve", s.cfg.Self, "the daemon is stopping")
 	}
 	result := make(chan unix.Errno, 1)
 	go func() { // the file system may hang
 		defer s.calls.Done()
-		defer func() { <-s.checks }()
+		defer s.checks.Release(q.UID)
 		root, err := s.cfg.Root()
 		if err != nil {
 			result <- sys.Errno(err)

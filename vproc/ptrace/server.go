@@ -56,7 +56,7 @@ type Server struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	calls  sync.WaitGroup // under way, and checks; Add only under mu while not closed
-	checks chan struct{}
+	checks *rate.Semaphore
 
 	mu      sync.Mutex
 	closed  bool
@@ -75,7 +75,7 @@ func New(c Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: c, nr: uint64(row.X64), exe: keeper.Exe(),
-		checks: make(chan struct{}, maxChecks), callers: map[int32]bool{},
+		checks: rate.NewSemaphore(maxChecks, maxWaitingChecks), callers: map[int32]bool{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
