@@ -47,7 +47,8 @@ func (x *session) do(ctx context.Context, h head, data []byte) (ret int64, answe
 		return result(0, x.admit(ctx, data)), nil
 	case x.class() == class.Disk:
 		var n int
-		ret = result(0, x.s.inDriver(ctx, func() (err error) { n, err = onDisk(fd, h, data); return err }))
+		// All users of a node share its session for a disk, so the first opener's share must not limit it.
+		ret = result(0, x.s.inDriver(ctx, 0, func() (err error) { n, err = onDisk(fd, h, data); return err }))
 		if ret == 0 {
 			ret = int64(n)
 		}
@@ -93,7 +94,7 @@ func onDisk(fd int, h head, data []byte) (int, error) {
 // try makes a system call that is not to sleep; while it does, the note says that its result is not known.
 func (x *session) try(ctx context.Context, n note, call func() (int, error)) int64 {
 	var done int
-	err := x.s.inDriver(ctx, func() (err error) {
+	err := x.s.inDriver(ctx, x.state.Open.GetCaller().GetUser(), func() (err error) {
 		n.set(unknown)
 		for done, err = call(); errors.Is(err, unix.EINTR); done, err = call() {
 		}

@@ -21,7 +21,9 @@ import (
 
 const (
 	maxSessions, maxOfUser = 1024, 256
-	maxThreads             = 1024
+	maxThreads             = 1536
+	// maxWaiting is large enough for every request of every session to wait for a thread.
+	maxWaiting = 2 * maxSessions * maxCalls
 	// orphanTime is longer than the role of the other node takes to start anew.
 	orphanTime = 3 * time.Minute
 	helloTime  = 30 * time.Second
@@ -47,7 +49,7 @@ type Config struct {
 type Server struct {
 	c       Config
 	buffers Buffers
-	threads chan struct{}
+	threads *rate.Semaphore
 	users   rate.Quota
 	running chan struct{} // closed when ctx is set
 	ctx     context.Context
@@ -64,7 +66,7 @@ type key struct {
 
 // NewServer makes one.
 func NewServer(c Config) *Server {
-	return &Server{c: c, threads: make(chan struct{}, maxThreads), running: make(chan struct{}),
+	return &Server{c: c, threads: rate.NewSemaphore(maxThreads, maxWaiting), running: make(chan struct{}),
 		sessions: map[key]*session{}}
 }
 
@@ -204,18 +206,12 @@ func (s *Server) find(from id.Node, o *Open, conn net.Conn) (*session, error) {
 	return x, nil
 }
 
-// inDriver calls f, which may keep its thread for long.
-func (s *Server) inDriver(ctx context.Context, f func() error) error {
-	select {
-	case s.threads <- struct{}{}:
-	default:
-		select {
-		case s.threads <- struct{}{}:
-		case <-ctx.Done():
-			return unix.EINTR
-		}
+// inDriver calls f, which may keep its thread for long. It waits while the user's share of the threads is in use.
+func (s *Server) inDriver(ctx context.Context, uid uint32, f func() error) error {
+	if s.threads.Acquire(ctx, uid) != nil {
+		return unix.EINTR
 	}
-	defer func() { <-s.threads }()
+	defer s.threads.Release(uid)
 	return f()
 }
 
@@ -224,7 +220,7 @@ func (s *Server) as(ctx context.Context, c *Caller, f func() error) error {
 	if c == nil {
 		return unix.EPERM
 	}
-	return s.inDriver(ctx, func() error {
+	return s.inDriver(ctx, c.User, func() error {
 		return sys.Acting(sys.Credentials{UID: c.User, GID: c.Group, Groups: c.Groups}, c.Capabilities, func() error {
 			var t sys.Thread
 			defer t.Enter()()
