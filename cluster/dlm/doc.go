@@ -40,7 +40,8 @@
 // # Limits
 //
 // At most maxRequests POSIX lock requests wait on a node, and a file has at most maxLocks locks; further requests
-// fail with ENOLCK. Registry calls time out after callTime. Failed operations are retried within lastPause.
+// fail with ENOLCK. Registry calls time out after callTime. Failed operations are retried within lastPause. Users have
+// shares of the waiting requests.
 //
 // The package must never start a lockspace that excludes a member that may still write, feed the watchdog without a
 // lease, release the lock of an active volume, or access a file system that needs a lockspace.

@@ -130,7 +130,7 @@ func simulateLocks(ctx context.Context, seed uint64) error {
 			rec := records{store: reg, writer: fmt.Sprint(n), view: reg.state.View()}
 			before := rec.view.Revision()
 			try := func(r request) (request, error) { return rec.try(ctx, life{id.Node(n), 1}, r) }
-			err := q.serve(try, func(b []byte) (err error) {
+			err := q.serve(newWaiters(q, userOf), try, func(b []byte) (err error) {
 				if open[n], err = m.answered(n, open[n], decode(b)); err == nil && reg.fails() {
 					return errCut
 				}
@@ -194,7 +194,7 @@ func TestLimits(t *testing.T) {
 	q, results := make(queue, 2*slotSize), []int32{}
 	for range 2 {
 		request{Version: [3]uint32{1}, Op: opLock, Wait: true}.encode(q.free())
-		testkit.Must(t, q.serve(func(r request) (request, error) { return r.answer(busy), nil },
+		testkit.Must(t, q.serve(newWaiters(q, userOf), func(r request) (request, error) { return r.answer(busy), nil },
 			func(b []byte) error { results = append(results, decode(b).Result); return nil }))
 	}
 	if !slices.Equal(results, []int32{noRoom}) || q.free() == nil {

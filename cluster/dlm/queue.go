@@ -6,7 +6,7 @@ import (
 )
 
 // maxRequests is how many requests for POSIX locks a node has open.
-const maxRequests = 1024
+const maxRequests = 1536
 
 // A slot is a request, whose first byte, of the version, is 0 if there is none; its answer; the slot that it cancels;
 // and a byte that says whether these two are there.
@@ -53,14 +53,15 @@ func (q queue) open() []int {
 }
 
 // serve answers all that need not wait. try carries out a request in the cluster, reply tells the kernel.
-func (q queue) serve(try func(request) (request, error), reply func([]byte) error) error {
+func (q queue) serve(w *waiters, try func(request) (request, error), reply func([]byte) error) error {
+	defer w.prune(q)
 	for _, i := range q.open() {
 		s := q.slot(i)
 		if s[0] == 0 { // canceled
 			continue
 		}
 		if s[atDecided] == 0 {
-			if err := q.decide(s, try); err != nil {
+			if err := q.decide(i, w, try); err != nil {
 				return err
 			}
 		}
@@ -82,7 +83,8 @@ func (q queue) serve(try func(request) (request, error), reply func([]byte) erro
 }
 
 // decide notes the answer in a slot, unless its request has to wait.
-func (q queue) decide(s []byte, try func(request) (request, error)) (err error) {
+func (q queue) decide(slot int, w *waiters, try func(request) (request, error)) (err error) {
+	s := q.slot(slot)
 	r := decode(s)
 	answer := r.answer(notFound)
 	if r.Op == opCancel {
@@ -98,10 +100,10 @@ func (q queue) decide(s []byte, try func(request) (request, error)) (err error) 
 		return err
 	}
 	if r.Wait && answer.Result == busy {
-		if q.free() != nil {
+		if q.free() != nil && w.admit(slot, r.PID) { // an unlock must always find a slot
 			return nil
 		}
-		answer = r.answer(noRoom) // an unlock must always find a slot
+		answer = r.answer(noRoom)
 	}
 	answer.encode(s[atAnswer:])
 	s[atDecided] = 1

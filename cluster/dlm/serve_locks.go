@@ -28,13 +28,14 @@ func (m *Manager) serveLocks(ctx context.Context) error {
 	q, r := queue(memory), records{store: m.Cluster.Registry(), writer: m.self.Node.String() + "/locks"}
 	try := func(req request) (request, error) { return r.try(ctx, m.self, req) }
 	reply := func(b []byte) error { _, err := device.Write(b); return err }
+	w := newWaiters(q, userOf)
 	for {
 		_, written := m.Cluster.Revision().Get()
 		if !m.insist(ctx, "POSIX locks", func() error {
 			if err := r.refresh(ctx); err != nil {
 				return err
 			}
-			return q.serve(try, reply)
+			return q.serve(w, try, reply)
 		}) {
 			return nil
 		}
