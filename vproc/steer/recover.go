@@ -128,7 +128,7 @@ func (s *Steering) recoverRoute(holder *os.File) error {
 	if err != nil {
 		return fmt.Errorf("port %d: %w", f.Local.Port, err)
 	}
-	s.routes[f] = r
+	s.addRoute(f, r) // charged to root
 	if s.setHolder(r, holder); f.udp() {
 		s.wg.Go(func() { datagramsOf(f).each(holder, s.takeDatagram) })
 	}
