@@ -29,9 +29,10 @@ const (
 type Usage struct{ Files, Memory, Threads, PID int }
 
 // DaemonUsage returns the resource usage of PID 1 and the other daemons of node n, by name.
+// Their PIDs are below every node's range, unlike those of the processes that they are starting.
 func (c *Cluster) DaemonUsage(n id.Node) map[string]Usage {
 	c.T.Helper()
-	out := c.Must(n, "sh", "-c", `for p in 1 $(pgrep -P 1 -x ssi); do
+	out := c.Must(n, "sh", "-c", `for p in 1 $(pgrep -P 1 -x ssi | awk '$1 < 32768'); do
 		echo $(tr '\0' ' ' </proc/$p/cmdline | cut -d ' ' -f 2) $(ls /proc/$p/fd | wc -l) \
 			$(awk '/^(VmRSS|Threads)/ {print $2}' /proc/$p/status) $p; done`)
 	roles := map[string]Usage{}
