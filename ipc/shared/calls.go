@@ -99,7 +99,7 @@ func (s *Sockets) bind(ctx context.Context, c *gate.Call) {
 			}
 		})
 		if usock.Abstract(name) && !l.Private {
-			s.bindAbstract(ctx, c, name)
+			s.bindAbstract(ctx, c, name, uint32(inode))
 			return
 		}
 	}
@@ -125,7 +125,7 @@ func (s *Sockets) reserve(c *gate.Call, name string) (release func()) {
 }
 
 // bindAbstract binds the caller's socket, and answers the call when all nodes have the name.
-func (s *Sockets) bindAbstract(ctx context.Context, c *gate.Call, name string) {
+func (s *Sockets) bindAbstract(ctx context.Context, c *gate.Call, name string, inode uint32) {
 	var err error = unix.EBADF
 	s.withSocket(c, func(fd int) {
 		if a, _ := unix.Getsockname(fd); c.Again && usock.NameOf(a) != "" {
@@ -140,6 +140,7 @@ func (s *Sockets) bindAbstract(ctx context.Context, c *gate.Call, name string) {
 		c.Answer(0, 0)
 	} else if ctx.Err() == nil {
 		s.host.Log.Warn("bind fails with EIO", "op", "bind", "name", name, "err", err)
+		s.update(func() { delete(s.kept.Listeners, inode) })
 		c.Fail(unix.EIO)
 	}
 }

@@ -23,7 +23,7 @@ type peer struct {
 	life   context.Context
 	offers *Offers
 	told   int64 // the version of this node's offers that it has
-	absent bool  // it has no iod, or this node is without a cluster; listen(2) does not wait for it
+	absent bool  // it has no iod, or this node is without a cluster; bind(2) does not wait for it
 }
 
 // followMembers has a peer for each of the other nodes, until ctx ends.

@@ -10,7 +10,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// Each listen(2) waits for a slow node, and fails if that does not answer.
+// Each bind(2) waits for a slow node, and fails if that does not answer.
 func TestPublishToSlowNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &peer{}

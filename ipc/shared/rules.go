@@ -72,11 +72,19 @@ func (rs rules) shares(name string, announced bool) bool {
 		return false
 	}
 	for _, r := range slices.Backward(rs.all()) {
-		if matches(r.Name, name) && (announced || r.Name != automatic || !r.Shared) {
+		if matches(r.Name, name) && (announced && !isBusClient(name) || r.Name != automatic || !r.Shared) {
 			return r.Shared
 		}
 	}
 	return false
+}
+
+// isBusClient reports whether a name has the form @HEX/bus/…, to which sd-bus(3) binds each client socket. Such
+// clients, systemctl among them, must not wait for other nodes.
+func isBusClient(name string) bool {
+	number, _, found := strings.Cut(strings.TrimPrefix(name, "@"), "/bus/")
+	_, err := strconv.ParseUint(number, 16, 64)
+	return found && err == nil
 }
 
 // reserved reports whether a name is one of ssi's, or one that the kernel makes up ("Autobind feature" in unix(7)).

@@ -36,6 +36,8 @@ func TestRules(t *testing.T) {
 		{"+80 -80", "[::1]:80", false, false},
 		{"+/run/*/*", "/run/ssi/ssi.sock", false, false},
 		{"+/var/run//a/", "/run/a", false, true},
+		{"", "@9f3a61c07be2d845/bus/systemctl/system", true, false},
+		{"", "@my/bus/server", true, true},
 		{"+@s*", "@ssi/2/x", false, false},
 		{"-@*", "@bus", true, false},
 		{"-@* +@*", "@bus", true, true},
