@@ -191,7 +191,7 @@ func moveWith(c *harness.Cluster, f moveFault) {
 	}
 }
 
-// TestMovedLosses: forwarded connections survive node daemon restarts. If their owner loses them, they do not hang.
+// TestMovedLosses: forwarded connections survive restarts of the node daemons and of their owner's rexecd.
 func TestMovedLosses(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("wan"))
@@ -206,7 +206,7 @@ for i in 1 2 3; do : >waits; until rm go 2>/dev/null; do sleep 0.01; done; ask b
 		c.KillDaemon(victim.node, victim.role)
 		c.Must(1, "touch", "/tmp/go")
 	}
-	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n(?s:.*)ConnectionResetError(?s:.*)status 1\n$`)
+	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n(\w+ 9 2\n){2}status 0\n$`)
 }
 
 // TestManyMoves: repeated migrations leak nothing.

@@ -164,3 +164,18 @@ func TestRexecdKilledSockets(t *testing.T) {
 	}
 	c.WaitJob(1, "job")
 }
+
+// TestRexecdKilledFreesPort: a port becomes free if its migrated server exits while the owner's rexecd is down.
+func TestRexecdKilledFreesPort(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "echoes.py")
+	c.StartJob(1, "job", "/usr/bin/python3 /srv/echoes.py")
+	c.WaitOutput(1, "ss -Hlnu", ":7002")
+	c.Script(1, "migrate 2 $(pgrep -xf '/usr/bin/python3 /srv/echoes.py')")
+	c.WaitMatch(1, "timeout 5 bash -c ': </dev/tcp/10.85.0.1/7002' && echo connected", "connected")
+	c.StopDaemon(1, "rexecd")
+	c.Must(2, "pkill", "-xf", "/usr/bin/python3 /srv/echoes.py")
+	c.WaitProcesses(2, "/usr/bin/python3 /srv/echoes.py", 0)
+	c.KillDaemon(1, "rexecd")
+	c.Script(1, "timeout 60 sh -c 'while ss -Hlntu | grep -q :7002; do sleep 0.1; done'") // before any expiry
+}

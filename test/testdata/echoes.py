@@ -24,8 +24,10 @@ def serve() -> None:
                 sockets.append(s.accept()[0])
             elif s is udp:
                 s.sendto(*s.recvfrom(99))
+            elif data := s.recv(99):
+                s.sendall(data)
             else:
-                s.sendall(s.recv(99))
+                sockets.remove(s)
 
 
 def check(connections: list[socket.socket]) -> None:

@@ -17,7 +17,7 @@
 //	departure.go, arrival.go        the source and target of a migration
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	guest.go, netns.go              claims and queued packets; the network namespace
-//	recover.go, guest_records.go    taking over or releasing the sockets of a crashed daemon
+//	recover.go, *_records.go        taking over or releasing the sockets of a crashed daemon
 //	relay.go, substitute.go         copying data; substitutes for files that stay behind
 //	pipe.go                         the messages of a pipe relay
 //	files.go                        regular files

@@ -80,8 +80,11 @@ func (s *Steering) openCapture() (err error) {
 		s.wg.Go(func() { read.each(s.raw.sockets[i], s.captured) })
 	}
 	s.wg.Go(func() {
-		for retry.Pause(s.ctx, parkTime/4) == nil {
+		for began := time.Now(); retry.Pause(s.ctx, parkTime/4) == nil; {
 			s.mu.Lock()
+			if time.Since(began) > parkTime {
+				s.dropLost(unknownHost)
+			}
 			s.drop(func(_ flow, r *route) bool { return r.node == 0 && time.Since(r.since) > parkTime })
 			s.mu.Unlock()
 		}
@@ -289,6 +292,7 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 	s.mu.Lock()
 	s.tunnels[node].close()
 	s.tunnels[node] = t
+	s.recordHost(node)
 	s.mu.Unlock()
 	var began time.Time
 	t.run(s.ctx, func(kind byte, data []byte) {
@@ -301,6 +305,7 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 			s.drop(func(_ flow, r *route) bool {
 				return r.node == node && r.since.Before(began) && (!r.learned || time.Since(r.since) > 2*reportTime)
 			})
+			s.countReports(node, 1)
 			t.send(frameEnd)
 		default:
 			s.takeFromGuests(node, t, kind, data)
@@ -310,6 +315,7 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 	defer s.mu.Unlock()
 	if s.tunnels[node] == t {
 		delete(s.tunnels, node)
+		s.forgetHost(node)
 	}
 }
 
@@ -332,7 +338,7 @@ func (s *Steering) takeFromGuests(node id.Node, t *tunnel, kind byte, data []byt
 		}))
 	case frameRelease:
 		for _, f := range decodeFlows(data) {
-			if r := s.routes[f]; r != nil && r.node == node {
+			if r := s.routes[f]; r != nil && (r.node == node || r.node == unknownHost) {
 				r.node, r.since = 0, time.Now()
 			}
 		}

@@ -47,7 +47,8 @@ func (s *Steering) Recover(keep *keeper.Client) error {
 					s.warnLost(errors.Join(err, holder.Close()))
 				}
 			}
-		}))
+		}),
+		s.awaitHosts())
 }
 
 func (s *Steering) warnLost(err error) {
@@ -106,7 +107,7 @@ func (s *Steering) setHolder(r *route, holder *os.File) {
 // recoverRoute adds the route of a stored placeholder. Its packets wait until a node claims it. The lock is held.
 func (s *Steering) recoverRoute(holder *os.File) error {
 	var f flow
-	r := &route{since: time.Now()}
+	r := &route{node: unknownHost, since: time.Now()}
 	err := sys.Control(holder, func(fd int) error {
 		protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL)
 		v6only, _ := unix.GetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY)

@@ -21,6 +21,8 @@ type Config struct {
 	Log     *slog.Logger
 	// OwnersDir is a directory that outlives the process; see ReportLostGuests. If it is empty, nothing is recorded.
 	OwnersDir string
+	// HostsDir is another such directory, which Recover requires.
+	HostsDir string
 }
 
 // Steering is that of one node, as an owner and as the host of guests. It opens nothing before the first move.
@@ -48,6 +50,7 @@ type Steering struct {
 
 	namespaces   *keeper.Shelf // nil before Recover
 	placeholders *keeper.FileSet
+	awaited      map[id.Node]int // reports that are due before unclaimed routes are dropped
 }
 
 // New makes a Steering. The caller must close it.
@@ -65,6 +68,8 @@ func (s *Steering) NodeDown(n id.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropLost(n)
+	s.countReports(n, awaitedReports)
+	s.forgetHost(n)
 	if g := s.guests[n]; g != nil {
 		g.orphaned = true
 		g.hurry()
