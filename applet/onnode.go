@@ -43,7 +43,7 @@ just started.
 
 Killing onnode kills the program. If the node dies, onnode reports it and exits
 with status 255. The program is looked up in PATH on that node. SSI_NODE in its
-environment is the number of the node.
+environment is the number of the node. During a network outage, onnode waits.
 
 Input that the program does not read from a pipe or file is left for the next
 reader, so "while read h; do onnode 2 echo $h; done" sees every line. With -n, the

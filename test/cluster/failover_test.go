@@ -60,10 +60,12 @@ func TestPartitions(t *testing.T) {
 			c.WaitState(a, n, api.Down)
 			c.Must(a, "clreg", "put", "/partition", fmt.Sprintf("%d %s", n, way))
 			c.WaitStatus(n, "this node fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
-			c.MustFail(n, 255, []string{"node"}, "onnode", a.String(), "true")
+			c.MustFail(n, 255, []string{"fenced"}, "onall", "true")
+			c.StartJob(n, "job", "onnode "+a.String()+" clreg get /partition")
 			testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
 			c.WaitState(a, n, api.Up)
 			c.WaitStatus(n, "serving again", func(s *api.ClusterStatus) bool { return s.Serving })
+			c.ExpectEqual("the onnode that waited", c.WaitJob(n, "job"), fmt.Sprintf("%d %s", n, way))
 			if got, want := c.Must(n, "clreg", "get", "/partition"), fmt.Sprintf("%d %s\n", n, way); got != want {
 				t.Errorf("after the partition node %d reads %q, want %q", n, got, want)
 			}

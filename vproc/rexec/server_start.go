@@ -40,6 +40,9 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 			return errno.New(errno.NotFound, "", node,
 				"left the cluster or never joined it; `ssi cluster` lists the nodes")
 		}
+		if !r.resumable { // it may have arrived, and has no token
+			return err
+		}
 		return s.retryLater(call, node, in, err)
 	}
 	return r.serve(call, func() (net.Conn, error) {
