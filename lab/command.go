@@ -321,6 +321,9 @@ func (f Fault) String() string {
 	if f.Loss > 0 {
 		what = append(what, fmt.Sprintf("%g%% lost", f.Loss*100))
 	}
+	if f.MTU > 0 {
+		what = append(what, fmt.Sprintf("packets over %d bytes lost", f.MTU))
+	}
 	where := fmt.Sprintf("node %d to node %d", f.From, f.To)
 	if f.To == 0 {
 		where = fmt.Sprintf("node %d, in and out", f.From)

@@ -22,11 +22,13 @@ type rule struct {
 	cut   bool
 	delay time.Duration
 	loss  float64
+	mtu   int // larger packets are dropped; 0 means no limit
 }
 
 // and is the rule of both, one after the other.
 func (r rule) and(o rule) rule {
-	return rule{cut: r.cut || o.cut, delay: r.delay + o.delay, loss: 1 - (1-r.loss)*(1-o.loss)}
+	return rule{cut: r.cut || o.cut, delay: r.delay + o.delay, loss: 1 - (1-r.loss)*(1-o.loss),
+		mtu: cmp.Or(min(r.mtu, o.mtu), r.mtu, o.mtu)}
 }
 
 // faults is the table of all faults of a lab. It is pure; its owner guards it.
@@ -47,6 +49,8 @@ func (f *faults) change(p faultParams) error {
 		return errno.New(errno.Invalid, p.Set, 0, "a one-way fault needs two nodes")
 	case p.Delay < 0 || p.Delay > maxDelay:
 		return errno.New(errno.Invalid, p.Set, 0, "a delay of %v: it must be 0 to %v", p.Delay, maxDelay)
+	case p.MTU < 0:
+		return errno.New(errno.Invalid, p.Set, 0, "an MTU of %d: it must not be negative", p.MTU)
 	case !(p.Loss >= 0 && p.Loss <= 1):
 		return errno.New(errno.Invalid, p.Set, 0, "a loss of %v%%: it must be 0%% to 100%%", p.Loss*100)
 	}
@@ -58,6 +62,8 @@ func (f *faults) change(p faultParams) error {
 		edit = func(r *rule) { r.delay = p.Delay }
 	case setLoss:
 		edit = func(r *rule) { r.loss = p.Loss }
+	case setMTU:
+		edit = func(r *rule) { r.mtu = p.MTU }
 	case healAll:
 		f.heal(p)
 		return nil
@@ -100,7 +106,7 @@ func (f *faults) heal(p faultParams) {
 func (f *faults) list() []Fault {
 	list := make([]Fault, 0, len(f.rules))
 	for l, r := range f.rules {
-		list = append(list, Fault{From: l.from, To: l.to, Cut: r.cut, Delay: r.delay, Loss: r.loss})
+		list = append(list, Fault{From: l.from, To: l.to, Cut: r.cut, Delay: r.delay, Loss: r.loss, MTU: r.mtu})
 	}
 	slices.SortFunc(list, func(a, b Fault) int { return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To)) })
 	return list

@@ -305,6 +305,12 @@ func (l *Lab) Loss(ctx context.Context, a, b id.Node, share float64) error {
 	return l.call(ctx, methodFault, faultParams{Set: setLoss, A: a, B: b, Loss: share}, nil)
 }
 
+// DropLarge silently drops the IP packets of more than mtu bytes between a and b or, if b is 0, to and from a. An mtu
+// of 0 removes the fault. A lab of virtual machines does not support it.
+func (l *Lab) DropLarge(ctx context.Context, a, b id.Node, mtu int) error {
+	return l.call(ctx, methodFault, faultParams{Set: setMTU, A: a, B: b, MTU: mtu}, nil)
+}
+
 // Heal ends all faults; with a set those of node a, with both those between them.
 func (l *Lab) Heal(ctx context.Context, a, b id.Node) error {
 	return l.call(ctx, methodFault, faultParams{Set: healAll, A: a, B: b}, nil)

@@ -88,6 +88,7 @@ type Fault struct {
 	Cut   bool          `json:"cut,omitempty"`
 	Delay time.Duration `json:"delay_ns,omitempty"` // added to each frame; at most maxDelay
 	Loss  float64       `json:"loss,omitempty"`     // share of frames lost, 0 to 1
+	MTU   int           `json:"mtu,omitempty"`      // larger packets are dropped
 }
 
 // What a faultParams changes.
@@ -95,6 +96,7 @@ const (
 	setCut   = "cut"
 	setDelay = "delay"
 	setLoss  = "loss"
+	setMTU   = "mtu"
 	healAll  = "heal"
 )
 
@@ -107,6 +109,7 @@ type faultParams struct {
 	OneWay bool          `json:"one_way,omitempty"` // only what A sends to B
 	Delay  time.Duration `json:"delay_ns,omitempty"`
 	Loss   float64       `json:"loss,omitempty"`
+	MTU    int           `json:"mtu,omitempty"`
 }
 
 type logsParams struct {

@@ -362,6 +362,9 @@ func (v *vmNodes) faultList() []Fault {
 }
 
 func (v *vmNodes) disturb(p faultParams) error {
+	if p.Set == setMTU {
+		return errno.New(errno.Invalid, p.Set, 0, "a lab of virtual machines cannot drop packets by size")
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if err := v.faults.change(p); err != nil {

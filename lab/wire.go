@@ -2,6 +2,7 @@ package lab
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -189,7 +190,7 @@ func (w *wire) pump(from, to *os.File, line *delay.Line, way uint64, ruleOf func
 		}
 		r := ruleOf(w.plan.Load(), buf[:n])
 		switch {
-		case r.cut, r.loss > 0 && random.Float64() < r.loss:
+		case r.cut, r.mtu > 0 && packetSize(buf[:n]) > r.mtu, r.loss > 0 && random.Float64() < r.loss:
 			w.dropped.Add(1)
 		case r.delay > 0 || line.Busy():
 			if !line.Put(bytes.Clone(buf[:n]), time.Now().Add(r.delay)) {
@@ -199,6 +200,22 @@ func (w *wire) pump(from, to *os.File, line *delay.Line, way uint64, ruleOf func
 			w.write(to, buf[:n])
 		}
 	}
+}
+
+// packetSize returns the size of the largest IP packet that a real cable would carry for a frame. The frame starts
+// with a struct virtio_net_hdr, and may hold many segments.
+func packetSize(frame []byte) int {
+	const ethernetHeader, udpHeader, tcpDataOffset = 14, 8, 12
+	kind, whole := frame[1], len(frame)-vnetHeader-ethernetHeader
+	payload, transport := int(binary.NativeEndian.Uint16(frame[4:])), int(binary.NativeEndian.Uint16(frame[6:]))
+	if kind == unix.VIRTIO_NET_HDR_GSO_NONE || vnetHeader+transport+tcpDataOffset >= len(frame) {
+		return whole
+	}
+	header := udpHeader
+	if kind != unix.VIRTIO_NET_HDR_GSO_UDP_L4 {
+		header = 4 * int(frame[vnetHeader+transport+tcpDataOffset]>>4)
+	}
+	return min(whole, transport-ethernetHeader+header+payload)
 }
 
 // write sends a frame on; one that cannot be sent is lost as on a real cable.
