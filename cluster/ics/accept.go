@@ -190,9 +190,9 @@ func isHost(at string, addr netip.Addr) bool {
 	return err == nil && ap.Addr().Unmap() == addr
 }
 
-// dial connects to a peer for one protocol and says hello. h carries what the
+// establish connects to a peer for one protocol and says hello. h carries what the
 // stream is for; who calls is filled in here.
-func (t *Transport) dial(ctx context.Context, p *peer, proto string, h hello) (*conn, error) {
+func (t *Transport) establish(ctx context.Context, p *peer, proto string, h hello) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.limits.DialTimeout)
 	defer cancel()
 	select { // the peer takes only so many handshakes at once

@@ -40,7 +40,7 @@ func (w *wires) dial(ctx context.Context, addr string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, fmt.Errorf("dial %s: %w", addr, ctx.Err())
 	}
-	c, err := dialTCP(ctx, to)
+	c, err := DialTCP(ctx, to)
 	if err == nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()

@@ -76,6 +76,8 @@ func (t *Transport) converse(ctx context.Context, n id.Node, method string, req 
 		return nil
 	case errors.As(err, &taken):
 		return taken.error
+	case timedOut(err):
+		t.CheckPath(n)
 	}
 	return p.explainCall(err, method, l)
 }

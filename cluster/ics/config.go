@@ -56,7 +56,7 @@ type Config struct {
 	// goroutine that sends to that peer and must not block.
 	Unreachable func(n id.Node, refused bool)
 
-	// Dial connects to an address; nil: plain TCP.
+	// Dial connects to an address; nil means DialTCP, on which other functions should build.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	Limits Limits

@@ -35,6 +35,10 @@
 // networks: if its network fails, it times out (TCP_USER_TIMEOUT; Limits.MessageTimeout for messages) and the next
 // connection takes another path. Connections survive the loss of a link only on a bonded interface.
 //
+// A path may silently drop large packets. Messages therefore always use small TCP segments. After a call or a
+// connection attempt times out, the transport tests the path (path.go). While only small packets pass, all new
+// connections to that peer use them.
+//
 // # Membership
 //
 // SetView passes the membership to the transport. When a peer leaves the membership or has a new incarnation, every
@@ -66,6 +70,7 @@
 //   - one per running handler, unless it runs in the reading goroutine;
 //   - per call connection, one that detects closure and one while writes are backlogged;
 //   - per peer with messages to send, a writer and one that detects closure;
+//   - one per peer whose path is being tested;
 //   - one per address while connecting to a peer with several addresses.
 //
 // # Locks

@@ -84,7 +84,10 @@ func TestStuckPeer(t *testing.T) {
 	var held *holdable
 	tn.start(1, func(c *Config) {
 		c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			raw, err := dialTCP(ctx, addr)
+			raw, err := DialTCP(ctx, addr)
+			if held != nil { // a test of the path
+				return raw, err
+			}
 			held = &holdable{Conn: raw}
 			return held, err
 		}

@@ -23,6 +23,9 @@ type peer struct {
 	streams [2]atomic.Int32        // bulk streams: out, in
 	dials   chan struct{}          // one place per handshake in progress
 
+	narrow   atomic.Bool // its path drops large packets
+	checking atomic.Bool // see CheckPath
+
 	mu sync.Mutex
 	in map[id.Incarnation]*inbound // the ssi-raft connections that lives of it send on
 }

@@ -1,7 +1,6 @@
 package ics
 
 import (
-	"context"
 	"math"
 	"net"
 	"syscall"
@@ -32,10 +31,6 @@ const (
 	prioControl = 6    // TC_PRIO_INTERACTIVE: the first band of pfifo_fast
 	prioBulk    = 2    // TC_PRIO_BULK
 )
-
-func dialTCP(ctx context.Context, addr string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", addr)
-}
 
 // tune sets the socket options of a protocol. They are all wishes: a kernel
 // that does not know one still carries the data, hence no errors here.

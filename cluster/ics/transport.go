@@ -68,7 +68,7 @@ func New(cfg Config) (*Transport, error) {
 		return nil, err
 	}
 	if cfg.Dial == nil {
-		cfg.Dial = dialTCP
+		cfg.Dial = DialTCP
 	}
 	t := &Transport{
 		cfg:     cfg,
@@ -83,6 +83,7 @@ func New(cfg Config) (*Transport, error) {
 	t.joins = make(chan struct{}, t.limits.Joins)
 	t.turns = make(turns, t.limits.BulkProcs)
 	t.refusals = newRefusals(cfg.Log)
+	t.bulk[echoStream] = t.serveEcho
 	t.view.Store(&view{})
 	t.service.Store(t.newService(true, ""))
 	return t, nil

@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"net"
 
+	"ssi/cluster/ics"
 	"ssi/internal/keeper"
 )
 
 // dial connects to the role on another node.
 func dial(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	c, err := ics.DialTCP(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
