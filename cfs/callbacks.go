@@ -1,6 +1,7 @@
 package cfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -38,6 +39,7 @@ func (r *Root) Watch(ctx context.Context) error {
 	defer wg.Wait()
 	wg.Go(func() { r.storage.RunMoves(ctx) })
 	wg.Go(func() { r.mounter.Guards.Run(ctx) })
+	wg.Go(func() { r.watchPaths(ctx) })
 	r.supervisor.Run(ctx)
 	return nil
 }
@@ -71,13 +73,9 @@ func (r *Root) Status() api.PartInfo { return r.status.get() }
 // MountStatus reports the mounts that differ from those of other nodes.
 func (r *Root) MountStatus() api.PartInfo { return r.enforcer.Status() }
 
-// CFSStatus reports problems with disks and mirrors, or else with the cfs daemon.
+// CFSStatus reports problems with disks and mirrors, or else with the network or the cfs daemon.
 func (r *Root) CFSStatus() api.PartInfo {
-	daemon, disks := r.supervisor.Status(), r.storage.Status()
-	if daemon.Wrong == "" || disks.Wrong != "" {
-		return disks
-	}
-	return daemon
+	return cmp.Or(r.storage.Status(), r.pathStatus(), r.supervisor.Status())
 }
 
 // Sync returns when the servers' disks have everything that was written on any node.

@@ -161,7 +161,9 @@ func (d *daemon) dialAt(ctx context.Context, m Mount, addr string) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	raw, err := (&net.Dialer{Timeout: connectTime}).DialContext(ctx, "tcp", addr)
+	dialing, cancel := context.WithTimeout(ctx, connectTime)
+	defer cancel()
+	raw, err := ics.DialTCP(ics.WithSmallPackets(dialing, d.current().narrow(m.Node)), addr)
 	if err != nil {
 		return nil, err
 	}

@@ -24,6 +24,12 @@
 // The node daemon writes each renewal of its membership lease to a file, which the clients compare with the clock
 // (lease.go). The node daemon also polls the servers for unresponsive nodes and asks the cluster to expel them.
 //
+// # Hung disks
+//
+// A server may hold its lock while it waits for its disk. Once the disk has completed no request for stallTime
+// (stall.go), the daemon no longer waits for that server (export.go) and reports the disk to the node daemon. For this
+// each server has up to three more goroutines: one watches the disk, one probes it, and one waits for the lock.
+//
 // # Shutdown
 //
 // SIGTERM has the same effect as a crash, unless the machine is shutting down (keeper.EndMark). In that case the

@@ -120,7 +120,13 @@ type Session struct {
 type Troubles struct {
 	Unresponsive []Session `json:"unresponsive"` // see server.Server.Unresponsive
 	LostLocks    []int     `json:"lost_locks"`   // see client.Client.LostLocks
+
+	// Stalled tells how long the disks that do not respond have completed no request, by file system name.
+	Stalled map[string]time.Duration `json:"stalled,omitempty"`
 }
+
+// StalledMessage describes a disk in Troubles.Stalled.
+const StalledMessage = "the disk does not respond"
 
 // Troubles asks the servers and clients of this node.
 func (c *Control) Troubles(ctx context.Context) (t Troubles, err error) {
@@ -132,8 +138,12 @@ func (c *Control) Troubles(ctx context.Context) (t Troubles, err error) {
 
 func (d *daemon) troubles(context.Context, struct{}) (t Troubles, _ error) {
 	exports, mounts := d.running()
+	t.Stalled = map[string]time.Duration{}
 	for name, e := range exports {
-		for _, node := range e.server.Unresponsive() {
+		if e.stalled() {
+			t.Stalled[name] = time.Duration(e.silent.Load())
+		}
+		for _, node := range d.unresponsive(e) {
 			t.Unresponsive = append(t.Unresponsive, Session{name, node})
 		}
 	}
@@ -150,7 +160,7 @@ func (c *Control) Dismiss(ctx context.Context, s Session) error {
 
 func (d *daemon) dismiss(_ context.Context, s Session) (struct{}, error) {
 	if exports, _ := d.running(); exports[s.Name] != nil {
-		exports[s.Name].server.Dismiss(s.Node)
+		d.withServer(exports[s.Name], func() { exports[s.Name].server.Dismiss(s.Node) }) // the node daemon retries
 	}
 	return struct{}{}, nil
 }

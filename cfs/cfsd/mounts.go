@@ -21,14 +21,6 @@ import (
 	"ssi/internal/sys"
 )
 
-// export is a server that runs.
-type export struct {
-	server *server.Server
-	stop   context.CancelFunc
-	done   chan struct{}
-	conns  connections
-}
-
 // mount is a client that runs.
 type mount struct {
 	Mount
@@ -53,9 +45,14 @@ func (d *daemon) follow() unserved {
 		}
 	}
 	for name, e := range exports {
-		if now, ok := plan.Mount(name); !ok && mounts[name] == nil || ok && now.Disk == "" {
-			e.stop()
-			<-e.done
+		if now, ok := plan.Mount(name); e.stopping || !ok && mounts[name] == nil || ok && now.Disk == "" {
+			e.stopping = true
+			if e.stop(); !e.await(e.done) {
+				e.conns.cut()
+				wrong[name], wrong[name+diskSuffix] = StalledMessage, StalledMessage
+				continue
+			}
+			delete(exports, name)
 			d.mu.Lock()
 			delete(d.exports, name)
 			d.mu.Unlock()
@@ -122,9 +119,17 @@ func (d *daemon) startServer(m Mount) error {
 		return fmt.Errorf("serve %s: %w", m.Dir, err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	e := &export{server: s, stop: stop, done: make(chan struct{}), conns: connections{open: map[net.Conn]bool{}}}
+	e := &export{server: s, stop: stop, done: make(chan struct{}), conns: connections{open: map[net.Conn]bool{}},
+		turn: make(chan struct{}, 1)}
+	e.turn <- struct{}{}
+	nodes, ended := s.Nodes(), make(chan struct{})
+	e.nodes.Store(&nodes)
 	d.wg.Go(func() {
 		defer close(e.done)
+		d.watchDisk(m, e, ended)
+	})
+	d.wg.Go(func() {
+		defer close(ended)
 		d.crash(ctx, m, s.Run(ctx))
 	})
 	d.mu.Lock()
@@ -212,7 +217,7 @@ func dropAll(keep *keeper.Client, name string) error {
 func (d *daemon) serve(name string, peer id.Node, c net.Conn, agree func() error) error {
 	exports, _ := d.running()
 	e := exports[name]
-	if e == nil {
+	if e == nil || e.conns.muted() {
 		return fmt.Errorf("node %d does not serve %.40q", d.current().Self, name)
 	}
 	if err := agree(); err != nil {
@@ -221,6 +226,7 @@ func (d *daemon) serve(name string, peer id.Node, c net.Conn, agree func() error
 	d.wg.Go(func() {
 		e.conns.add(c)
 		defer e.conns.remove(c)
+		e.turn <- <-e.turn // a delayed eviction must not hit the peer's next incarnation
 		err := e.server.Serve(peer, c)
 		d.log.Debug("client connection closed", "op", "cfs", "peer", peer, "err", err)
 	})

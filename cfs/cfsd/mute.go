@@ -49,6 +49,12 @@ func (s *connections) remove(c net.Conn) {
 	delete(s.open, c)
 }
 
+func (s *connections) muted() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.open == nil
+}
+
 func (s *connections) cut() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -61,9 +61,15 @@ func (d *daemon) alone(name string) bool {
 	exports, _ := d.running()
 	other := func(n id.Node) bool { return n != plan.Self }
 	return !slices.ContainsFunc(plan.Mounts, func(m Mount) bool {
+		if name != "" && name != m.Name() {
+			return false
+		}
 		e := exports[m.Name()]
-		return (name == "" || name == m.Name()) &&
-			(e == nil || m.Shared.Reserved() || slices.ContainsFunc(e.server.Nodes(), other))
+		if e == nil || m.Shared.Reserved() {
+			return true
+		}
+		nodes, current := d.sessions(e)
+		return !current || slices.ContainsFunc(nodes, other)
 	})
 }
 

@@ -53,6 +53,9 @@ type Plan struct {
 	Fenced bool    `json:"fenced"`
 	Nodes  []Node  `json:"nodes"` // none: the node has not served yet, and knows of nobody whether it is alive
 	Mounts []Mount `json:"mounts"`
+
+	// Narrow lists the nodes whose paths drop large packets.
+	Narrow []id.Node `json:"narrow,omitempty"`
 }
 
 // Node is one of the cluster.
@@ -107,6 +110,8 @@ func (p Plan) node(n id.Node) Node {
 	}
 	return Node{}
 }
+
+func (p Plan) narrow(n id.Node) bool { return slices.Contains(p.Narrow, n) }
 
 // fences reports whether the client of a file system must not go on. Its own server does not take this node for dead,
 // but another one may take over.

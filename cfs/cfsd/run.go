@@ -170,7 +170,8 @@ func (d *daemon) heed() error {
 		was, _ := before.Mount(name)
 		if now, ok := plan.Mount(name); plan.fences(now) && !before.fences(was) {
 			m.client.Fence()
-		} else if ok && now.Node != was.Node { // a server that has died does not close its connection
+		} else if ok && (now.Node != was.Node || plan.narrow(now.Node) != before.narrow(now.Node)) {
+			// A dead server does not close its connection, and a connection cannot change its packet size.
 			m.client.Disconnect()
 		}
 	}
@@ -213,11 +214,13 @@ func (d *daemon) evict(e *export, plan Plan) {
 	if len(plan.Nodes) == 0 {
 		return
 	}
-	for _, n := range e.server.Nodes() {
-		if n != plan.Self && !plan.node(n).Alive {
-			e.server.Evict(n)
+	d.withServer(e, func() { // sweep retries
+		for _, n := range e.server.Nodes() {
+			if n != plan.Self && !plan.node(n).Alive {
+				e.server.Evict(n)
+			}
 		}
-	}
+	})
 }
 
 // server answers the node daemon. Guards are served until life ends.

@@ -31,7 +31,8 @@ func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, err
 			is.Error = err.Error()
 		}
 		if e != nil {
-			is.Sessions, is.DiskLost = e.server.Nodes(), e.server.Lost()
+			is.Sessions, _ = d.sessions(e)
+			is.DiskLost = e.server.Lost()
 		}
 		if is.Ready = run != nil && !leaves; !is.Ready {
 			continue

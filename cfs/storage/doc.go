@@ -1,5 +1,6 @@
 // Package storage decides which node serves a disk that several nodes can reach, and mounts the disk there. A disk
 // changes servers on request (a move), when its server shuts down (a handover), or when its server dies (a takeover).
+// A server whose disk is lost or hangs (stall.go) asks another node for a takeover.
 // A takeover needs a backend that can fence the old server: a disk with persistent reservations, or a DRBD mirror.
 // Each period of ownership is a fencing epoch, whose number is api.SharedDisk.Tenure.
 //
@@ -14,7 +15,9 @@
 // # Goroutines and locks
 //
 // RunMoves runs one mover for the root and one for other disks, a goroutine that reports moved servers to the cfs
-// daemon, and one that waits for a shutdown. RunMirrors runs one goroutine per leg. Both wait for their goroutines.
+// daemon, one that watches for hung disks, and one that waits for a shutdown. RunMirrors runs one goroutine per leg.
+// Both wait for their goroutines.
+//
 // Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu is a leaf
 // lock.
 //

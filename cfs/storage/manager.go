@@ -13,6 +13,7 @@ import (
 	"ssi/cfs/internal/kernelnet"
 	"ssi/cfs/mounts"
 	"ssi/cluster"
+	"ssi/cluster/ics"
 	"ssi/internal/api"
 	"ssi/internal/config"
 )
@@ -54,6 +55,7 @@ type Manager struct {
 	problems  *problems
 	mirrors   *mirrorSet
 	backends  *backends
+	host      *diskHost
 	checker   *moveChecker
 	requester *moveRequester
 	runner    *moveRunner
@@ -72,16 +74,16 @@ func New(c Config) *Manager {
 	}
 	m.backends = &backends{shared: sharedBackend{c.Cluster}, mirror: mirrorBackend{m.mirrors}}
 	m.checker = &moveChecker{cluster: c.Cluster, daemon: c.Daemon, users: c.Users, backends: m.backends}
-	host := &diskHost{
+	m.host = &diskHost{
 		cluster: c.Cluster, catalog: c.Catalog, daemon: c.Daemon, backends: m.backends, checker: m.checker,
 		log: c.Log, writeMu: writeMu, inRoot: c.InRoot,
 	}
-	m.requester = &moveRequester{cluster: c.Cluster, host: host, checker: m.checker}
+	m.requester = &moveRequester{cluster: c.Cluster, host: m.host, checker: m.checker}
 	m.shutdown = &shutdown{
-		cluster: c.Cluster, daemon: c.Daemon, mirrors: m.mirrors, host: host, requester: m.requester, log: c.Log,
+		cluster: c.Cluster, daemon: c.Daemon, mirrors: m.mirrors, host: m.host, requester: m.requester, log: c.Log,
 	}
 	m.runner = &moveRunner{
-		cluster: c.Cluster, catalog: c.Catalog, daemon: c.Daemon, problems: m.problems, host: host,
+		cluster: c.Cluster, catalog: c.Catalog, daemon: c.Daemon, problems: m.problems, host: m.host,
 		shutdown: m.shutdown,
 	}
 	m.creator = &rootCreator{
@@ -95,6 +97,7 @@ func New(c Config) *Manager {
 func (m *Manager) Register(s *api.Server) {
 	s.Handle(api.MethodCFSMove, api.Limited(true, api.Answers(m.requester.move)))
 	m.checker.register()
+	m.host.cluster.Transport().Handle(methodMounted, ics.JSON(serveMounted))
 }
 
 // RunMoves performs this node's steps of moves, handovers and takeovers until ctx ends.
@@ -109,7 +112,13 @@ func (m *Manager) CreateRoot(ctx context.Context, table api.Storage) error {
 }
 
 // Unreserve releases the persistent reservation, if any, of a disk that was unmounted clusterwide.
-func (m *Manager) Unreserve(disk cfsd.Mount) error { return m.backends.shared.unreserve(disk) }
+func (m *Manager) Unreserve(disk cfsd.Mount) error {
+	if err := m.host.checkUnmounted(disk); err != nil {
+		m.host.log.Warn("keeping the reservation of an unmounted disk", "op", "takeover", "dir", disk.Dir, "err", err)
+		return nil
+	}
+	return m.backends.shared.unreserve(disk)
+}
 
 // Release unmounts the disks that other nodes will take over. Call it at shutdown, after the cfs daemon has exited.
 func (m *Manager) Release(ctx context.Context) { m.shutdown.release(ctx) }

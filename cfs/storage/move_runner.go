@@ -33,6 +33,7 @@ func (mr *moveRunner) run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { mr.catalog.Watch(ctx, pollInterval, mr.followMoves) }) // clients still write after a handover
 	wg.Go(func() { mr.shutdown.awaitHandover(ctx) })
+	wg.Go(func() { mr.watchStalls(ctx) })
 	wg.Go(func() { mr.runMover(ctx, true) })
 	mr.runMover(ctx, false)
 }
@@ -45,6 +46,9 @@ func (mr *moveRunner) runMover(ctx context.Context, root bool) {
 		for _, info := range mr.host.plannedDisks() {
 			if (info.Dir == "/") != root {
 				continue
+			}
+			if err := mr.host.releaseAbandoned(ctx, info); err != nil {
+				all = errors.Join(all, fmt.Errorf("%s: %w", info.Dir, err))
 			}
 			stepErr := m.step(ctx, info)
 			if stepErr == nil || errno.Is(stepErr, errno.Exists) { // a conflicting write triggers another step

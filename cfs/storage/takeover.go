@@ -97,9 +97,7 @@ type offer struct {
 // server by themselves.
 func (m *mover) passOn(ctx context.Context, info api.MountInfo) error {
 	last := m.offers[info.Source]
-	successors := slices.DeleteFunc(slices.Clone(m.host.servers(info)), func(n id.Node) bool {
-		return n == m.self || !m.host.alive(n) || !m.host.hasData(info, n)
-	})
+	successors := successorsOf(m.self, m.host, info)
 	if info.Node != m.self || len(successors) == 0 || m.now().Before(last.next) {
 		return nil
 	}
@@ -107,6 +105,13 @@ func (m *mover) passOn(ctx context.Context, info api.MountInfo) error {
 	next := info
 	next.Move = api.DiskMove{From: m.self, To: successors[last.count%len(successors)], Step: api.MoveFree}
 	return m.host.write(ctx, info, next)
+}
+
+// successorsOf returns the nodes that can take over a disk from self.
+func successorsOf(self id.Node, host moverHost, info api.MountInfo) []id.Node {
+	return slices.DeleteFunc(slices.Clone(host.servers(info)), func(n id.Node) bool {
+		return n == self || !host.alive(n) || !host.hasData(info, n)
+	})
 }
 
 // isTarget reports whether a move waits for this node to mount.
