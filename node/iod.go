@@ -60,10 +60,15 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	return parts
 }
 
-// newObjects makes the parts of System V and of shared memory.
+// newObjects makes the parts of System V and of shared memory. It must come first; see sysv.NewLauncher.
 func newObjects(h *iod.Host) ([]iod.Part, error) {
+	launcher, err := sysv.NewLauncher()
+	if err != nil {
+		return nil, err
+	}
 	pages, err := dsm.New(h)
 	if err != nil {
+		launcher.Close()
 		return nil, err
 	}
 	segments := shm.New(h, pages)
@@ -72,8 +77,9 @@ func newObjects(h *iod.Host) ([]iod.Part, error) {
 	})
 	parts := []iod.Part{{Name: "shared memory", Run: pages.Run, InUse: pages.InUse},
 		{Name: "segments", Run: segments.Run}, files.Part()}
-	objects, err := sysv.New(h, segments)
+	objects, err := sysv.New(h, launcher, segments)
 	if err != nil {
+		launcher.Close()
 		return append(parts, iod.Missing(h, "System V IPC", err)), nil
 	}
 	return append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status,

@@ -254,7 +254,9 @@ func (s *Service) await(ctx, waiting context.Context, c *gate.Call, home id.Node
 }
 
 // head is what Settle needs of a request.
-func (r *Request) head() *Request { return &Request{Seq: r.GetSeq(), Attempt: r.GetAttempt()} }
+func (r *Request) head() *Request {
+	return &Request{Seq: r.GetSeq(), Attempt: r.GetAttempt(), Uid: r.GetUid()}
+}
 
 // now numbers the attempts, also those of the next role.
 func now() uint64 { return uint64(sys.Monotonic()) }

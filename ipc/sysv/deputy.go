@@ -2,172 +2,309 @@ package sysv
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"os"
 	"slices"
-	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/errno"
-	"ssi/internal/rate"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
-// maxDeputies is how many work at a time, and keptDeputies how many stay for further calls.
-const maxDeputies, keptDeputies = 4096, 4
+const (
+	deputyName = "ssi-sysv"
+	// interruption makes a deputy's blocked call return EINTR.
+	interruption = unix.SIGUSR2
+	// checkTime is the interval at which a busy deputy is checked for being stopped or dead.
+	checkTime = time.Second
+	// noUser is the real user ID of a deputy. Its saved ID is root's, so no other user can signal it.
+	noUser = 1<<32 - 2
+)
 
-// job is a call in somebody's name.
-type job struct {
-	*operation
-	who  sys.Identity
-	wait bool
-	// waiter is told who has it; nil unless it is to wait for a semaphore.
-	waiter *waiter
-}
+// The layout of a deputy's arena. The next iod reads it, so it must not change.
+const (
+	pageSize  = 4096
+	offCode   = sys.ArenaData      // the handler of interruption
+	offMemory = offCode + pageSize // what the arguments of a call point to
+	arenaSize = offMemory + maxMessage + pageSize
+	// keptMemory bytes from offMemory on stay allocated between calls.
+	keptMemory = 16 << 10
+)
 
-// deputy is a thread that makes the calls of others. It has a list for SEM_UNDO of its own.
+// field is the offset of a word in the arena that only iod uses.
+type field int
+
+const (
+	fieldPID      field = 0x100 + 8*iota // of the deputy
+	fieldUser                            // who is charged for it
+	fieldCall                            // the callKey whose result is not in the ledger yet, or 0
+	fieldOrders                          // the number of that call's orders
+	fieldTries                           // the errno that means that this call would have blocked
+	fieldReceives                        // 1 if it is msgrcv(2)
+	fieldOwner                           // the PID whose adjustments the deputy has, or 0
+	fieldOrigin                          // that process's original node
+	fieldOwnLife                         // the iod.Session with that node
+	fieldPeerLife
+)
+
+var errDeputyDead = errors.New("the helper process was killed")
+
+// deputy is a minimal process (sys.Hollow) that executes the calls of remote processes and has its own SEM_UNDO list.
+// It outlives iod, and leaves each result in shared memory. One goroutine at a time uses it.
 type deputy struct {
-	work   chan func()
-	user   uint32 // who is charged for it while it is taken
-	thread sys.Thread
-	who    *sys.Identity // that it has now; of its thread
+	arena sys.Arena
+	pidfd *os.File
+	box   *keeper.Box
+	who   *sys.Identity // its credentials; nil if unknown
 }
 
-// deputies is all of them.
-type deputies struct {
-	wg sync.WaitGroup
+func (d *deputy) get(f field) int64    { return sys.LoadKept(d.arena[f:]) }
+func (d *deputy) set(f field, v int64) { sys.StoreKept(d.arena[f:], v) }
 
-	mu     sync.Mutex
-	idle   []*deputy
-	taken  int
-	users  rate.Shares
-	closed bool
+func mapArena(f *os.File) (sys.Arena, error) {
+	b, err := unix.Mmap(int(f.Fd()), 0, arenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	return b, os.NewSyscallError("mmap", err)
 }
 
-// take is one that has nothing to undo. It must be given back.
-func (all *deputies) take(user uint32) (*deputy, error) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	switch {
-	case all.closed:
-		return nil, errno.New(errno.Unavailable, "", 0, "iod is stopping")
-	case !all.users.Allows(user, maxDeputies):
-		return nil, errno.New(errno.Full, "", 0, "%d processes of other nodes wait here or have SEM_UNDO", all.taken)
+// close kills the process by dropping its lifeline.
+func (d *deputy) close() {
+	if d.box != nil {
+		d.box.Drop()
 	}
-	all.taken++
-	all.users.Add(user)
-	if last := len(all.idle) - 1; last >= 0 {
-		d := all.idle[last]
-		all.idle, d.user = all.idle[:last], user
-		return d, nil
-	}
-	d := &deputy{work: make(chan func()), user: user}
-	all.wg.Go(func() { _ = sys.OnThread(d.serve) })
-	return d, nil
+	_, _ = d.pidfd.Close(), unix.Munmap(d.arena)
 }
 
-func (all *deputies) give(d *deputy) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.users.Remove(d.user)
-	if all.taken--; all.closed || len(all.idle) >= keptDeputies {
-		close(d.work)
-	} else {
-		all.idle = append(all.idle, d)
-	}
+func (d *deputy) signal(s unix.Signal) {
+	_ = unix.PidfdSendSignal(int(d.pidfd.Fd()), s, nil, 0) // await notices its death
 }
 
-func (all *deputies) busy() int {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return all.taken
+func (d *deputy) dead() bool {
+	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(d.pidfd.Fd()), Events: unix.POLLIN}}, 0)
+	return n > 0
 }
 
-// close returns when all have been given back, and have ended.
-func (all *deputies) close() {
-	all.mu.Lock()
-	for _, d := range all.idle {
-		close(d.work)
-	}
-	all.idle, all.closed = nil, true
-	all.mu.Unlock()
-	all.wg.Wait()
-}
-
-// run has any of them do a job.
-func (all *deputies) run(ctx context.Context, j job) (*Reply, error) {
-	d, err := all.take(j.who.EUID)
-	if err != nil {
-		return nil, err
-	}
-	defer all.give(d)
-	return d.run(ctx, j)
-}
-
-func (d *deputy) serve() error {
-	undoAll()
-	defer d.thread.Enter()()
-	for f := range d.work {
-		f()
+// await waits until the orders with a number are done. When ctx ends, it interrupts a blocked call.
+func (d *deputy) await(ctx context.Context, number uint32) error {
+	done, interrupted := make(chan struct{}), make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(interrupted)
+		for pause := time.Millisecond; !closed(done); pause = retry.Next(pause, 10*time.Millisecond) {
+			d.signal(interruption) // has no effect just before the call
+			sleep(context.Background(), pause, done)
+		}
+	})
+	defer func() {
+		if close(done); !stop() {
+			<-interrupted
+		}
+	}()
+	for d.arena.Await(number, checkTime) != nil {
+		if d.dead() {
+			return errDeputyDead
+		}
+		d.signal(unix.SIGCONT)
 	}
 	return nil
 }
 
-// undoAll gives this thread an empty list for SEM_UNDO, and undoes what is on the one that it had if nobody shares
-// that, as its end would (ksys_unshare in kernel/fork.c). It needs no right, and no memory.
-func undoAll() { _ = unix.Unshare(unix.CLONE_SYSVSEM) }
-
-// do calls f on its thread.
-func (d *deputy) do(f func()) {
-	done := make(chan struct{})
-	d.work <- func() {
-		defer close(done)
-		f()
-	}
-	<-done
+func (d *deputy) give(orders ...sys.Order) (number uint32) {
+	number = d.arena.Give(int(d.get(fieldPID)), orders)
+	d.signal(unix.SIGUSR1)
+	return number
 }
 
-// run does a job. If ctx ends while that waits, it is not done.
-func (d *deputy) run(ctx context.Context, j job) (reply *Reply, err error) {
-	reply = &Reply{}
-	done := make(chan struct{})
-	d.work <- func() {
-		defer close(done)
-		if err = d.become(j.who); err != nil {
-			return
-		}
-		if j.waiter != nil {
-			j.waiter.tid.Store(int32(unix.Gettid()))
-		}
-		for ctx.Err() == nil { // the signals of the runtime interrupt it, too
-			if reply = j.make(j.wait); reply.GetDone() || !j.wait {
-				return
-			}
+// execute runs calls that do not block, up to the first that fails. That error is a plain unix.Errno.
+func (d *deputy) execute(orders ...sys.Order) error {
+	if err := d.await(context.Background(), d.give(orders...)); err != nil {
+		return err
+	}
+	for i := range orders {
+		if _, e, _ := d.arena.Result(i); e != 0 {
+			return e
 		}
 	}
-	select {
-	case <-done:
-	case <-ctx.Done():
-		d.thread.Interrupt(func() bool { return closed(done) })
-		<-done
-	}
-	if err == nil && !reply.GetDone() {
-		err = context.Cause(ctx)
-	}
-	return reply, err
+	return nil
 }
 
+func order(nr uintptr, args ...uint64) sys.Order {
+	o := sys.Order{Nr: nr, Flags: sys.Needed}
+	copy(o.Args[:], args)
+	return o
+}
+
+// arguments returns a function that copies a fixed-size value into the arena and returns its address in the deputy.
+func (d *deputy) arguments() func(value any) uint64 {
+	next := offMemory
+	return func(value any) uint64 {
+		at := next
+		n, _ := binary.Encode(d.arena[at:], binary.NativeEndian, value) // the callers limit the size
+		next += n
+		return uint64(sys.ArenaAddr + at)
+	}
+}
+
+// prepare sets up a new process. PID 1 ends it after the users' processes because of its name, and with SIGTERM.
+func (d *deputy) prepare() error {
+	const (
+		handler, restorer = "\xc3", "\xb8\x0f\x00\x00\x00\x0f\x05" // RET; rt_sigreturn(2)
+		hasRestorer       = 0x4000000                              // SA_RESTORER
+		code              = sys.ArenaAddr + offCode
+	)
+	copy(d.arena[offCode:], handler+restorer)
+	put := d.arguments()
+	action := put([]uint64{code, hasRestorer, code + uint64(len(handler)), 0})
+	return d.execute(
+		order(unix.SYS_MMAP, sys.ArenaAddr, arenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED),
+		order(unix.SYS_MPROTECT, code, pageSize, unix.PROT_READ|unix.PROT_EXEC),
+		order(unix.SYS_RT_SIGACTION, uint64(interruption), action, 0, 8),
+		order(unix.SYS_RT_SIGPROCMASK, unix.SIG_UNBLOCK, put(uint64(1<<(interruption-1)|1<<(unix.SIGTERM-1))), 0, 8),
+		order(unix.SYS_PRCTL, unix.PR_SET_NAME, put([]byte(proc.StandIn+"\x00"))),
+		order(unix.SYS_CLOSE_RANGE, 2, math.MaxUint32))
+}
+
+// become gives the process the effective credentials of who.
 func (d *deputy) become(who sys.Identity) error {
+	const maxGroups, unchanged = 1 << 16, math.MaxUint32
 	if is := d.who; is != nil && is.EUID == who.EUID && is.EGID == who.EGID && is.Caps == who.Caps &&
 		slices.Equal(is.Groups, who.Groups) {
 		return nil
 	}
+	if who.EUID == unchanged || who.EGID == unchanged || len(who.Groups) > maxGroups {
+		return errRequest
+	}
+	put, permitted, gid := d.arguments(), sys.PermittedCaps(), uint64(who.EGID)
+	capset := func(effective uint64) sys.Order {
+		return order(unix.SYS_CAPSET, put([]uint32{unix.LINUX_CAPABILITY_VERSION_3, 0}),
+			put([]uint32{uint32(effective), uint32(permitted), 0, uint32(effective >> 32), uint32(permitted >> 32), 0}))
+	}
 	d.who = nil
-	if err := sys.Assume(who); err != nil {
-		return err
+	if err := d.execute(capset(permitted), order(unix.SYS_SETGROUPS, uint64(len(who.Groups)), put(who.Groups)),
+		order(unix.SYS_SETRESGID, gid, gid, gid), order(unix.SYS_SETRESUID, noUser, uint64(who.EUID), 0),
+		capset(who.Caps&permitted)); err != nil {
+		return fmt.Errorf("assume the identity of user %d: %w", who.EUID, err)
 	}
 	d.who = &who
 	return nil
 }
+
+// semop is the deputy's sys.Semop.
+func (d *deputy) semop(set int, operations []byte) error {
+	if len(operations) > maxMessage {
+		return unix.E2BIG
+	}
+	return d.execute(order(unix.SYS_SEMOP, uint64(set), d.arguments()(operations),
+		uint64(len(operations)/operationSize)))
+}
+
+// undoAll applies and clears the adjustments, as an exit would (ksys_unshare in kernel/fork.c).
+func (d *deputy) undoAll() {
+	_ = d.execute(order(unix.SYS_UNSHARE, unix.CLONE_SYSVSEM)) // fails only if it has exited
+	d.set(fieldOwner, 0)
+}
+
+// job is a call on behalf of a remote process.
+type job struct {
+	*operation
+	who    sys.Identity
+	wait   bool
+	waiter *waiter // nil unless the call waits for a semaphore
+	ledger *ledger // nil if the call may be repeated
+	key    callKey
+}
+
+// run does a job. If ctx ends while the call blocks, it is not done.
+func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
+	if err := d.become(j.who); errors.Is(err, errDeputyDead) {
+		return unknownOutcome(), nil
+	} else if err != nil {
+		return nil, err
+	}
+	if j.waiter != nil {
+		j.waiter.tid.Store(int32(d.get(fieldPID)))
+	}
+	if len(j.memory) > keptMemory {
+		defer func() { _ = unix.Madvise(d.arena[offMemory+keptMemory:], unix.MADV_REMOVE) }()
+	}
+	for ctx.Err() == nil {
+		_ = d.await(ctx, d.begin(j)) // result covers its death
+		reply := d.result()
+		if j.ledger != nil {
+			j.ledger.store(j.key, reply)
+			d.set(fieldCall, 0)
+		} else if j.writes && reply.GetValue() >= 0 {
+			reply.Out = slices.Clone(d.arena[offMemory:][:len(j.memory)])
+		}
+		if reply.GetDone() || !j.wait {
+			return reply, nil
+		}
+	}
+	return nil, context.Cause(ctx)
+}
+
+// begin starts a job's call. The arena names the call for as long as the ledger has a provisional result for it.
+func (d *deputy) begin(j job) (number uint32) {
+	args, memory, busy := j.attempt(j.wait)
+	if len(memory) > 0 {
+		args[j.pointer] = sys.ArenaAddr + offMemory
+	}
+	if j.nr == unix.SYS_MSGRCV {
+		d.set(fieldReceives, 1)
+	} else {
+		d.set(fieldReceives, 0)
+		copy(d.arena[offMemory:], memory)
+	}
+	d.set(fieldTries, int64(busy))
+	if j.ledger != nil {
+		_, last := d.arena.Last()
+		d.set(fieldOrders, int64(last+1))
+		d.set(fieldCall, int64(j.key.id()))
+		j.ledger.claim(j.key)
+	}
+	return d.give(order(uintptr(j.nr), args[:]...))
+}
+
+// result returns the outcome of the last call of begin.
+func (d *deputy) result() *Reply {
+	switch value, e, ran := d.arena.Result(0); {
+	case !ran:
+		return unknownOutcome()
+	case e == 0 && d.get(fieldReceives) != 0:
+		return &Reply{Done: true, Value: value, Out: slices.Clone(d.arena[offMemory:][:typeSize+value])}
+	case e == 0:
+		return &Reply{Done: true, Value: value}
+	case e == unix.EINTR || e == unix.Errno(d.get(fieldTries)):
+		return &Reply{}
+	default:
+		return &Reply{Done: true, Value: -int64(e)}
+	}
+}
+
+// recover ends the call that the previous iod has left, and records its outcome.
+func (d *deputy) recover(l *ledger) {
+	reply := &Reply{}
+	if target, number := d.arena.Last(); target != 0 { // else the orders are incomplete, and are never executed
+		if !d.dead() {
+			ended, end := context.WithCancel(context.Background())
+			end()
+			d.signal(unix.SIGUSR1)
+			_ = d.await(ended, number) // result covers its death
+		}
+		if d.get(fieldCall) != 0 && number == uint32(d.get(fieldOrders)) {
+			reply = d.result()
+		}
+	}
+	l.store(keyOf(uint64(d.get(fieldCall))), reply)
+	d.set(fieldCall, 0)
+}
+
+func unknownOutcome() *Reply { return &Reply{Done: true, Value: -int64(unix.EIO)} }
 
 func closed(c <-chan struct{}) bool {
 	select {

@@ -3,7 +3,7 @@
 //
 // An object resides in the kernel of the node that created it, its home node, which is encoded in its identifier
 // (call.Home). On the home node, the kernel handles calls directly. On other nodes, calls are intercepted, and a proxy
-// thread (deputy) on the home node executes them with the caller's credentials (deputy.go). The home node's kernel
+// process (deputy) on the home node executes them with the caller's credentials (deputy.go). The home node's kernel
 // therefore checks permissions, queues waiters and keeps SEM_UNDO adjustments (undo.go). A process hands its
 // adjustments to its proxy when it migrates from the home node, and takes them over when it migrates there.
 //
@@ -19,11 +19,14 @@
 // A call is sent as one or more attempts. An attempt may get no reply because the connection closed, a daemon exited
 // or the caller received a signal. The caller's node then asks the home node to resolve the attempt. The home node
 // returns the result, or guarantees that the attempt was not and never will be executed. Only then is the next attempt
-// sent. A call that a killed home daemon had started but not answered fails with EIO (ledger.go).
+// sent (ledger.go).
+//
+// Proxies outlive iod. The next daemon reads the result of each one's last call, and takes over those that have
+// adjustments (recovery.go). A call fails with EIO if its proxy is killed.
 //
 // # Goroutines and locks
 //
-// A proxy is a goroutine with its own thread. Each process that uses SEM_UNDO has a proxy. Another goroutine waits for
+// The Launcher's thread starts the proxies. Each process that uses SEM_UNDO has its own. One goroutine waits for
 // the exit of each such process, and of each waiter running away from its original node (guest). Run waits for them.
 // The lock order is guests.mu, undo.mu, deputies.mu; all other mutexes are leaf locks. kind.turn is held while the
 // caller's kernel creates an object. process.turn and guest.calls are held while a proxy executes a call.
@@ -31,7 +34,8 @@
 // # Limits
 //
 // All remote nodes together may have maxDeputies blocked calls and SEM_UNDO processes, and ledgerSlots replies are
-// kept for retries. Beyond either limit, calls fail with ENOMEM. A message has at most maxMessage bytes.
+// kept for retries. Beyond a user's share of these or of the guests, calls fail with ENOMEM.
+// A message has at most maxMessage bytes.
 //
 // The package must never pass the kernel a pointer received from another node, execute a call with privileges that the
 // caller lacks, or execute a call twice.

@@ -5,7 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 )
 
 // dyingTime is how long a call is held whose process is about to be killed. It may live on, if its origin shuts down.
@@ -14,8 +16,18 @@ const dyingTime = 10 * time.Second
 // guests is the processes that wait here from another node than their origin. SIGKILL ends the surrogate of such a one
 // first, and its parent takes that for the end: from then on its calls must take nothing.
 type guests struct {
-	mu  sync.Mutex
-	all map[int32]*guest
+	mu    sync.Mutex
+	all   map[int32]*guest
+	users rate.Shares
+}
+
+// charge counts a new guest against a user's share, if it fits. all.mu is held.
+func (all *guests) charge(user uint32) bool {
+	fits := all.users.Allows(user, maxDeputies)
+	if fits {
+		all.users.Add(user)
+	}
+	return fits
 }
 
 type guest struct {
@@ -25,13 +37,15 @@ type guest struct {
 	calls   sync.RWMutex    // each has it to read while it is with a deputy
 }
 
-// guest is the one of a PID, which is watched until its end; nil if there are too many.
-func (s *Service) guest(pid int32) *guest {
+// guest is the one of a PID, which is watched until its end.
+func (s *Service) guest(pid int32, user uint32) (*guest, error) {
 	all := &s.guests
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if g := all.all[pid]; g != nil || len(all.all) >= maxDeputies {
-		return g
+	if g := all.all[pid]; g != nil {
+		return g, nil
+	} else if !all.charge(user) {
+		return nil, errno.New(errno.Full, "", 0, "%d migrated processes have waited here", len(all.all))
 	}
 	killed, kill := context.WithCancel(context.Background())
 	origin := id.PID(pid).Home()
@@ -39,7 +53,7 @@ func (s *Service) guest(pid int32) *guest {
 	began := s.undo.begin(func() {
 		watched := sync.OnceFunc(func() { close(g.watched) })
 		defer watched()
-		s.undo.awaitEnd(origin, &Process{Pid: pid}, watched, func(seen bool) {
+		s.undo.awaitEnd(origin, &Process{Pid: pid}, func(bool) { watched() }, func(seen bool) {
 			if seen { // else it has outlived its origin
 				kill()
 				g.calls.Lock()
@@ -48,14 +62,16 @@ func (s *Service) guest(pid int32) *guest {
 			all.mu.Lock()
 			defer all.mu.Unlock()
 			delete(all.all, pid)
+			all.users.Remove(user)
 		})
 	})
 	if !began {
 		kill()
-		return nil
+		all.users.Remove(user)
+		return nil, errStopping
 	}
 	all.all[pid] = g
-	return g
+	return g, nil
 }
 
 // wait calls run with a context that ends when the guest is killed, too.

@@ -25,7 +25,7 @@ func (s *Service) wait(ctx context.Context, r *Request, send func(*Reply) error)
 
 func (s *Service) settle(ctx context.Context, r *Request) (*Reply, error) {
 	from := ics.Caller(ctx).Node
-	return s.ledger.settle(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r.GetAttempt())
+	return s.ledger.settle(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r)
 }
 
 // execute makes one attempt of a call. If ctx ends while it waits, it is not done.
@@ -35,34 +35,37 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	if err != nil {
 		return nil, errno.New(errno.Invalid, "", s.host.Self, "%w", err)
 	}
+	if err := s.undo.awaitInherited(ctx, from); err != nil {
+		return nil, err
+	}
+	j := job{operation: o, wait: wait, key: callKey{from, r.GetSeq()},
+		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
 	if o.changes {
+		j.ledger = s.ledger
 		var end func(*Reply)
-		if ctx, end, err = s.ledger.begin(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r); err != nil {
+		if ctx, end, err = s.ledger.begin(ctx, s.host.Life(from), j.key, r); err != nil {
 			return nil, err
 		}
 		defer func() { end(reply) }()
 	}
-	j := job{operation: o, wait: wait,
-		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
 	if wait && o.nr == unix.SYS_SEMOP {
 		var remove func()
-		j.waiter, remove = s.waiters.add(callKey{from, r.GetSeq()})
+		j.waiter, remove = s.waiters.add(j.key)
 		defer remove()
 	} else if counts(o.nr, int32(o.args[2])) && !s.awaitWaiters(ctx, int32(o.args[0])) {
 		return &Reply{Done: true, Value: -int64(unix.EIO)}, nil
 	}
 	run := func(ctx context.Context) (*Reply, error) {
-		switch {
-		case o.undo:
+		if o.undo {
 			return s.undo.run(ctx, from, r.GetPid(), j)
-		case !wait && o.anybodys(j.who):
-			return o.make(false), nil
 		}
 		return s.deputies.run(ctx, j)
 	}
 	var g *guest
 	if origin := id.PID(r.GetPid()).Home(); wait && origin != from && s.host.Life(origin).Err() == nil {
-		g = s.guest(r.GetPid())
+		if g, err = s.guest(r.GetPid(), r.GetUid()); err != nil {
+			return nil, err
+		}
 	}
 	if g != nil {
 		reply, err = g.wait(ctx, j.waiter, run)

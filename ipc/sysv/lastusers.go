@@ -3,7 +3,6 @@ package sysv
 import (
 	"encoding/binary"
 	"maps"
-	"os"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -11,9 +10,11 @@ import (
 	"ssi/internal/call"
 )
 
-// lastUsers is who of other nodes has last used the objects of this one. The kernel tells the PID of this process for
+// lastUsers is who of other nodes has last used the objects of this one. The kernel tells the PID of a deputy for
 // all of them (GETPID, msg_lspid, msg_lrpid), which is put right by this.
 type lastUsers struct {
+	deputies *deputies
+
 	mu   sync.Mutex
 	pids map[object]map[int]int32 // by the number of a semaphore, or the offset in struct msqid64_ds
 }
@@ -69,7 +70,7 @@ func (l *lastUsers) of(o object) map[int]int32 {
 
 // instead is the PID that the kernel should have told. l.mu is held.
 func (l *lastUsers) instead(o object, which int, told int32) int32 {
-	if int(told) != os.Getpid() {
+	if !l.deputies.had(told) {
 		return told
 	}
 	if pid, ok := l.pids[o][which]; ok {

@@ -3,6 +3,7 @@ package sysv
 import (
 	"context"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -14,9 +15,11 @@ import (
 )
 
 func newLedger(t *testing.T, dir string) *ledger {
-	l, err := openLedger(filepath.Join(dir, "ledger"))
+	messages, err := os.OpenFile(filepath.Join(dir, "messages"), os.O_RDWR|os.O_CREATE, 0o600)
 	testkit.Must(t, err)
-	t.Cleanup(func() { _ = unix.Munmap(l.replies.Mem) })
+	l, err := openLedger(filepath.Join(dir, "ledger"), messages)
+	testkit.Must(t, err)
+	t.Cleanup(func() { _, _ = unix.Munmap(l.replies.Mem), messages.Close() })
 	return l
 }
 
@@ -55,7 +58,7 @@ func TestOnce(t *testing.T) {
 			}
 			if reply == nil {
 				var err error
-				reply, err = l.settle(ctx, ctx, callKey{2, seq}, attempt)
+				reply, err = l.settle(ctx, ctx, callKey{2, seq}, r)
 				testkit.Must(t, err)
 			}
 			if reply.GetDone() != (done[seq] == 1) || reply.GetDone() && reply.GetValue() != int64(attempt) {
@@ -76,16 +79,18 @@ func TestOnce(t *testing.T) {
 func TestLedgerOfAKilledRole(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	before := newLedger(t, dir)
-	replies := []*Reply{1: {Done: true, Value: 5}, {Done: true, Value: 3, Out: []byte("message")}, {}, nil}
+	replies := []*Reply{1: {Done: true, Value: 5}, {Done: true, Value: 3, Out: []byte("the type123")}, {}, nil}
 	for seq := 1; seq < len(replies); seq++ {
 		_, end, err := before.begin(ctx, ctx, callKey{127, uint64(seq)}, &Request{Attempt: 1, Tid: int32(seq)})
-		if testkit.Must(t, err); replies[seq] != nil {
+		testkit.Must(t, err)
+		if before.claim(callKey{127, uint64(seq)}); replies[seq] != nil {
+			before.store(callKey{127, uint64(seq)}, replies[seq])
 			end(replies[seq])
 		}
 	}
 	after, lost := newLedger(t, dir), -int64(unix.EIO)
-	for seq, want := range map[uint64]int64{1: 5, 2: lost, 3: 0, 4: lost, 5: 0} {
-		got, err := after.settle(ctx, ctx, callKey{127, seq}, 1)
+	for seq, want := range map[uint64]int64{1: 5, 2: 3, 3: 0, 4: lost, 5: 0} {
+		got, err := after.settle(ctx, ctx, callKey{127, seq}, &Request{Attempt: 1})
 		if testkit.Must(t, err); got.GetValue() != want || got.GetDone() != (want != 0) {
 			t.Errorf("call %d: %v, want %d", seq, got, want)
 		}

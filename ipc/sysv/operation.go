@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
-	"ssi/internal/sys"
 )
 
 // semUndo is SEM_UNDO, and offFlags the offset of sem_flg in struct sembuf.
@@ -69,7 +68,7 @@ func newOperation(r *Request) (*operation, error) {
 	}
 	if o.writes {
 		o.memory = make([]byte, size)
-	} else if len(o.memory) != size {
+	} else if len(o.memory) != size || size > typeSize+maxMessage {
 		o.memory = nil
 	}
 	return o, nil
@@ -106,33 +105,13 @@ func longest(room uint64) uint64 {
 	return min(room, max(most, small), maxMessage)
 }
 
-// anybodys reports whether it is a semop(2), msgsnd(2) or msgrcv(2) by who may both read and write its object, by
-// ipcperms of ipc/util.c. That needs no deputy, to wake which takes longer than the network does.
-func (o *operation) anybodys(who sys.Identity) bool {
-	place := queues
-	if o.nr == unix.SYS_SEMOP {
-		place = semaphores
-	} else if o.nr != unix.SYS_MSGSND && o.nr != unix.SYS_MSGRCV {
-		return false
-	}
-	var p struct{ Key, UID, GID, CUID, CGID, Mode uint32 } // the beginning of struct ipc64_perm
-	if _, err := binary.Decode(layouts()[place].describe(int32(o.args[0])), binary.NativeEndian, &p); err != nil {
-		return false
-	}
-	member := func(gid uint32) bool { return gid == who.EGID || slices.Contains(who.Groups, gid) }
-	if who.EUID == p.UID || who.EUID == p.CUID {
-		p.Mode >>= 6
-	} else if member(p.GID) || member(p.CGID) {
-		p.Mode >>= 3
-	}
-	return p.Mode&0o6 == 0o6
-}
-
-// make makes the call on this thread. Unless it is to wait, it is not done where it would.
-func (o *operation) make(wait bool) *Reply {
-	args, memory, busy := o.args, o.memory, unix.EAGAIN
+// attempt returns the arguments and memory for one execution. Unless wait is set, a call that would block fails with
+// busy instead.
+func (o *operation) attempt(wait bool) (args [6]uint64, memory []byte, busy unix.Errno) {
+	args, memory, busy = o.args, o.memory, unix.EAGAIN
 	switch {
 	case wait || !o.waits:
+		busy = 0
 	case o.nr == unix.SYS_MSGSND:
 		args[3] |= unix.IPC_NOWAIT
 	case o.nr == unix.SYS_MSGRCV:
@@ -146,17 +125,7 @@ func (o *operation) make(wait bool) *Reply {
 			binary.NativeEndian.PutUint16(memory[at:], binary.NativeEndian.Uint16(memory[at:])|unix.IPC_NOWAIT)
 		}
 	}
-	value := system(o.nr, args, o.pointer, memory)
-	if value == -int64(unix.EINTR) || o.waits && !wait && value == -int64(busy) {
-		return &Reply{}
-	}
-	reply := &Reply{Done: true, Value: value}
-	if o.writes && value >= 0 {
-		if reply.Out = memory; o.nr == unix.SYS_MSGRCV {
-			reply.Out = bytes.Clone(memory[:typeSize+value]) // the ledger keeps it
-		}
-	}
-	return reply
+	return args, memory, busy
 }
 
 // msgCopy is MSG_COPY of msgrcv(2).

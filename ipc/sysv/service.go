@@ -3,7 +3,6 @@ package sysv
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -11,7 +10,7 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
-	"ssi/internal/keeper"
+	"ssi/internal/id"
 	"ssi/internal/retry"
 )
 
@@ -51,12 +50,17 @@ type Service struct {
 	indexes  indexes
 }
 
-// New takes the calls of System V, but for shmat(2) and shmdt(2).
-func New(h *iod.Host, segments Segments) (s *Service, err error) {
+// New takes the calls of System V, but for shmat(2) and shmdt(2). Run closes the launcher.
+func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err error) {
 	s = &Service{host: h, kinds: newKinds(h), segments: segments, guests: guests{all: map[int32]*guest{}}}
-	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
+	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{},
+		inherited: map[id.Node][]*process{}}
+	s.last.deputies = &s.deputies
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
-	if s.ledger, err = openLedger(filepath.Join(keeper.RunDir, "sysv.ledger")); err == nil {
+	if err = s.deputies.open(launcher); err == nil {
+		err = s.inherit()
+	}
+	if err == nil {
 		err = s.watched.open()
 	}
 	if err != nil {
@@ -93,6 +97,7 @@ const methodSettleLate = methodSettle + "Late"
 
 // Run serves until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
+	s.resume(ctx)
 	for retry.Pause(ctx, sweepTime) == nil {
 		if before := time.Now().Add(-keptTime); !s.host.FencedSince(before) { // see methodSettleLate
 			s.ledger.sweep(before)
@@ -102,13 +107,13 @@ func (s *Service) Run(ctx context.Context) error {
 		s.indexes.sweep()
 	}
 	s.undo.close()
-	s.deputies.close()
+	s.deputies.launcher.Close()
 	return nil
 }
 
 // Status tells of the calls of other nodes.
 func (s *Service) Status() (p api.PartInfo) {
-	if n := s.deputies.busy(); n >= maxDeputies {
+	if n := s.deputies.busy(); n >= deputyLimit() {
 		p.Wrong = fmt.Sprintf("%d processes of other nodes wait for semaphores and queues here or have SEM_UNDO, "+
 			"which is the limit", n)
 		p.Todo = "run them on this node"
@@ -116,9 +121,6 @@ func (s *Service) Status() (p api.PartInfo) {
 	return p
 }
 
-// InUse reports whether a process of another node waits here, or has something to undo.
-func (s *Service) InUse() bool {
-	s.deputies.mu.Lock()
-	defer s.deputies.mu.Unlock()
-	return s.deputies.taken > 0
-}
+// InUse reports whether a process of another node waits here, or has something to undo. An older version that
+// replaced this daemon would not take over the deputies.
+func (s *Service) InUse() bool { return s.deputies.busy() > 0 }

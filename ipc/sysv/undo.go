@@ -32,6 +32,8 @@ type undo struct {
 	ctx      context.Context // ends with the role
 	end      context.CancelFunc
 	wg       sync.WaitGroup
+	// inherited has the processes of the previous iod by origin. It is constant after New.
+	inherited map[id.Node][]*process
 
 	mu        sync.Mutex
 	processes map[processKey]*process
@@ -47,12 +49,19 @@ func (k processKey) marker() string { return fmt.Sprint(api.SysVUndo, k.pid) }
 
 // process is one of these. Its threads take turns, for they share its list.
 type process struct {
+	key     processKey
 	deputy  *deputy
 	turn    chan struct{}                           // of capacity 1
 	yield   atomic.Pointer[context.CancelCauseFunc] // has who waits in the kernel give up its turn
 	node    atomic.Uint32                           // from which it has last called; 0: it has moved since
 	watched chan struct{}                           // closed when its origin knows of it
+	checked chan struct{}                           // closed when it was seen alive, or its adjustments are applied
 	ended   chan struct{}
+}
+
+func newProcess(key processKey, d *deputy) *process {
+	return &process{key: key, deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}),
+		checked: make(chan struct{}), ended: make(chan struct{})}
 }
 
 // run does a job of a process that calls from a node.
@@ -141,11 +150,9 @@ func (u *undo) asDeputy(ctx context.Context, pid int32, node id.Node, f func(sys
 // adjust lets f operate as the deputy, with the right to all sets, and ends the turn that the caller has.
 func (p *process) adjust(f func(sys.Semop)) (err error) {
 	defer func() { <-p.turn }()
-	p.deputy.do(func() {
-		if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err == nil {
-			f(sys.OwnSemop)
-		}
-	})
+	if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err == nil {
+		f(p.deputy.semop)
+	}
 	return err
 }
 
@@ -185,7 +192,7 @@ func (u *undo) process(from id.Node, pid int32, user uint32) (p *process, fresh 
 		return p, false, nil
 	}
 	if u.ctx.Err() != nil {
-		return nil, false, errno.New(errno.Unavailable, "", 0, "iod is stopping")
+		return nil, false, errStopping
 	}
 	d, err := u.deputies.take(user)
 	if err != nil {
@@ -195,11 +202,13 @@ func (u *undo) process(from id.Node, pid int32, user uint32) (p *process, fresh 
 		u.deputies.give(d)
 		return nil, false, err
 	}
-	p = &process{deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}), ended: make(chan struct{})}
+	session, _ := u.host.Session(key.origin)
+	d.assign(key, session)
+	p = newProcess(key, d)
 	p.turn <- struct{}{}
 	p.node.Store(uint32(from))
 	u.processes[key] = p
-	u.wg.Go(func() { u.follow(key, p) })
+	u.wg.Go(func() { u.follow(p) })
 	return p, true, nil
 }
 
@@ -216,33 +225,52 @@ func (u *undo) begin(f func()) bool {
 
 // follow waits for the end of a process, and undoes what it has left. A process outlives its origin if it runs
 // elsewhere, and its surrogate for a moment.
-func (u *undo) follow(key processKey, p *process) {
-	life, watched := u.host.Life(key.origin), sync.OnceFunc(func() { close(p.watched) })
-	u.awaitEnd(key.origin, &Process{Pid: key.pid}, watched, func(bool) {
+func (u *undo) follow(p *process) {
+	key, life := p.key, u.host.Life(p.key.origin)
+	watched, checked := sync.OnceFunc(func() { close(p.watched) }), sync.OnceFunc(func() { close(p.checked) })
+	heard := func(alive bool) {
+		if watched(); alive {
+			checked()
+		}
+	}
+	finish := func(bool) {
 		nodes := []id.Node{id.Node(p.node.Load())}
 		if nodes[0] == 0 || life.Err() != nil {
 			nodes, _ = u.host.Members()
 		}
 		for _, n := range nodes {
 			if n != key.origin {
-				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, watched, func(bool) {})
+				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, heard, func(bool) {})
 			}
 		}
-		watched()
-		u.mu.Lock()
-		delete(u.processes, key)
-		_ = os.Remove(key.marker()) // a stale one only costs a question
-		u.mu.Unlock()
-		_ = p.take(context.Background(), false) // for good; nothing ends this wait
-		close(p.ended)
-		p.deputy.do(undoAll)
-		u.deputies.give(p.deputy)
-	})
+		if watched(); u.ctx.Err() == nil { // else the next iod takes over
+			u.apply(p)
+			checked()
+		}
+	}
+	if now, _ := u.host.Session(key.origin); now != p.deputy.session() { // the PID may have been reused there
+		finish(false)
+		return
+	}
+	u.awaitEnd(key.origin, &Process{Pid: key.pid}, heard, finish)
+}
+
+// apply applies the adjustments of a process that has ended, and forgets it.
+func (u *undo) apply(p *process) {
+	u.mu.Lock()
+	delete(u.processes, p.key)
+	_ = os.Remove(p.key.marker()) // a stale one only costs a question
+	u.mu.Unlock()
+	_ = p.take(context.Background(), false) // for good; nothing ends this wait
+	close(p.ended)
+	p.deputy.undoAll()
+	u.deputies.give(p.deputy)
 }
 
 // awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and has said
-// so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush.
-func (u *undo) awaitEnd(n id.Node, p *Process, watched func(), then func(seen bool)) {
+// so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush. It calls
+// heard after each answer or failure.
+func (u *undo) awaitEnd(n id.Node, p *Process, heard func(alive bool), then func(seen bool)) {
 	var once sync.Once
 	defer once.Do(func() { then(false) })
 	ctx, cancel := context.WithCancel(u.ctx)
@@ -255,14 +283,14 @@ func (u *undo) awaitEnd(n id.Node, p *Process, watched func(), then func(seen bo
 			if err := proto.Unmarshal(b, &is); err != nil {
 				return err
 			}
-			if watched(); is.GetEnded() {
+			if heard(!is.GetEnded()); is.GetEnded() {
 				once.Do(func() { then(seen) })
 				cancel()
 			}
 			seen = true
 			return nil
 		})
-		watched() // who waits for that has waited enough
+		heard(false) // who waits for that has waited enough
 	}
 }
 

@@ -101,7 +101,7 @@ print(until(lambda: not os.path.exists(f"/proc/{mover.pid}")), values(s, 200)[::
 	}
 }
 
-// No message is lost or duplicated when the node daemons and the caller's iod are killed. Waiters keep waiting.
+// No message is lost or duplicated when the node daemons and iod are killed. Waiters keep waiting.
 func sysvDaemonsDie(c *harness.Cluster) {
 	q := c.Script(2, "ipcmk -Q | tr -dc 0-9")
 	c.StartJob(1, "waiter", withSysV(`print(receive(`+q+`, kind=1 << 40))`))
@@ -114,7 +114,7 @@ while not os.path.exists("/run/enough"):
 	for _, victim := range []struct {
 		n    id.Node
 		role string
-	}{{1, "iod"}, {2, "node"}, {1, "node"}, {1, "iod"}} {
+	}{{1, "iod"}, {2, "node"}, {1, "node"}, {2, "iod"}, {1, "iod"}} {
 		c.Must(1, "rm", "-f", "/run/count")
 		c.WaitMatch(1, "cat /run/count /run/counter", `^\d+\n$`)
 		c.KillDaemon(victim.n, victim.role)
@@ -126,12 +126,14 @@ while not os.path.exists("/run/enough"):
 		c.T.Errorf("who has waited got %s", got)
 	}
 
-	// If iod on the home node is killed, its pending calls have an unknown outcome. The objects survive.
+	// If iod on the home node is killed, a waiter is counted again, and takes the semaphore once.
 	s := c.Script(2, "ipcmk -S 1 | tr -dc 0-9")
-	c.StartJob(1, "unknown", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
+	c.StartJob(1, "blocked", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
 	c.WaitOutput(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
 	c.KillDaemon(2, "iod")
-	if got := strings.TrimSpace(c.WaitJob(1, "unknown")); got != "EIO 0 (1,)" {
+	c.WaitOutput(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
+	c.Script(2, withSysV(`semop(`+s+`, (0, 1, 0))`))
+	if got := strings.TrimSpace(c.WaitJob(1, "blocked")); got != "0 0 (1,)" {
 		c.T.Errorf("after the death of the home's role: %s", got)
 	}
 	c.Script(1, "ipcrm -a")
