@@ -12,8 +12,8 @@
 //
 // Remote calls never block on the home node. A caller waits locally until the mirror shows that the call may succeed,
 // and then retries. A signal, a timeout or the caller's death therefore never races with a message. The home node
-// caches each result until the caller has received it, so a duplicate call gets the same result. The outcome is
-// unknown only if the home node's daemon is killed during the call, which then fails with EIO.
+// caches each result until the caller has received it, so a duplicate call gets the same result. A helper
+// process records the result even if the home node's daemon is killed during the call (outcomes.go).
 //
 // Both ends survive a daemon restart: PID 1 stores the handles, and mirrors are files in call.QueueFiles.
 //

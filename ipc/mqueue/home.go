@@ -47,15 +47,16 @@ type home struct {
 // handle is an open description of a queue for a process of another node.
 type handle struct {
 	queue
-	kept    *Kept
-	record  *os.File // has kept
-	box     *keeper.Box
-	forget  func() bool // the life of its node
-	inode   uint64
-	sent    int64             // of the newest request
-	replies map[uint64]*Reply // of kept.Calls; one that is missing was lost with an earlier life of the role
-	fired   *Who
-	told    *State
+	kept     *Kept
+	record   *os.File // has kept and outcomes
+	outcomes []outcome
+	box      *keeper.Box
+	forget   func() bool // the life of its node
+	inode    uint64
+	sent     int64             // of the newest request
+	replies  map[uint64]*Reply // of kept.Calls; one that is missing was lost with an earlier life of the role
+	fired    *Who
+	told     *State
 }
 
 func newHome(life func(id.Node) context.Context) (*home, error) {
@@ -86,7 +87,9 @@ func (s *home) inherit(files []*os.File) {
 		_ = files[0].Close()
 		return
 	}
-	_ = s.add(newQueue(files[0]), &kept) // else its node hears that it is unknown
+	if s.add(newQueue(files[0]), &kept) == 0 { // else its node hears that it is unknown
+		s.handles[kept.Handle].recover(files[len(files)-1])
+	}
 }
 
 // add makes a handle of q, or closes that. s.mu is held, as for all below.
@@ -101,7 +104,7 @@ func (s *home) add(q queue, kept *Kept) unix.Errno {
 		h.record, err = sys.MemoryFile("ssi-mqueue", unix.MFD_CLOEXEC, nil)
 	}
 	if err == nil {
-		err = h.save()
+		err = errors.Join(lockRecord(h.record), h.save())
 	}
 	if err == nil {
 		h.box, err = s.shelf.Put(q.file, h.record)
@@ -143,6 +146,9 @@ func (s *home) drop(h *handle) {
 	}
 	if h.box != nil {
 		h.box.Drop()
+	}
+	for _, o := range h.outcomes {
+		_ = unix.Munmap(o)
 	}
 	_ = h.record.Close()
 	s.close(h.queue)
@@ -272,48 +278,57 @@ func (s *home) copy(fd int, kept *Kept) unix.Errno {
 	return s.add(q, kept)
 }
 
+func (h *handle) forgetCalls(calls ...uint64) {
+	h.kept.Calls = slices.DeleteFunc(h.kept.Calls, func(c uint64) bool { return slices.Contains(calls, c) })
+	maps.DeleteFunc(h.replies, func(c uint64, _ *Reply) bool { return slices.Contains(calls, c) })
+}
+
 // once carries out a request, unless that has succeeded before.
 func (s *home) once(h *handle, r *Request) *Reply {
-	forget := func(calls ...uint64) {
-		h.kept.Calls = slices.DeleteFunc(h.kept.Calls, func(c uint64) bool { return slices.Contains(calls, c) })
-		maps.DeleteFunc(h.replies, func(c uint64, _ *Reply) bool { return slices.Contains(calls, c) })
-	}
-	forget(r.Answered...)
+	h.forgetCalls(r.Answered...)
 	switch {
 	case r.Call == 0:
-		return s.carryOut(h, r)
 	case h.replies[r.Call] != nil:
 		return h.replies[r.Call]
 	case slices.Contains(h.kept.Calls, r.Call):
 		return &Reply{Errno: uint32(unix.EIO)}
 	case len(h.kept.Calls) == maxCalls: // of roles that were killed before they could say that they have answered
-		forget(h.kept.Calls[0])
+		h.forgetCalls(h.kept.Calls[0])
+	}
+	var o outcome
+	if r.Op == Op_SEND || r.Op == Op_RECEIVE {
+		var err error
+		if o, err = h.outcomeFor(r.Call); err != nil {
+			return &Reply{Errno: uint32(unix.ENOMEM)}
+		}
+	}
+	if r.Call == 0 {
+		return s.carryOut(h, r, o)
 	}
 	h.kept.Calls = append(h.kept.Calls, r.Call)
 	reply := &Reply{Errno: uint32(unix.ENOMEM)}
 	if h.save() == nil {
-		reply = s.carryOut(h, r)
+		reply = s.carryOut(h, r, o)
 	}
 	if reply.Errno == 0 {
 		h.replies[r.Call] = reply
 	} else {
-		forget(r.Call)
+		h.forgetCalls(r.Call)
 		_ = h.save() // else the next life takes it for lost
 	}
 	return reply
 }
 
-func (s *home) carryOut(h *handle, r *Request) *Reply {
+func (s *home) carryOut(h *handle, r *Request, o outcome) *Reply {
 	var reply Reply
 	var e unix.Errno
 	switch r.Op {
 	case Op_STAT, Op_OPEN, Op_COPY:
 	case Op_SEND:
-		e = s.send(h, r)
+		e = s.send(h, r, o)
 	case Op_RECEIVE:
 		if e = unix.EBADF; h.kept.Access != unix.O_WRONLY {
-			_, size, _ := h.attributes()
-			reply.Message, reply.Priority, e = h.receive(size)
+			reply.Message, reply.Priority, e = h.receive(o)
 		}
 		if s.look(h.inode, nil); e == 0 && r.Late && h.fired != nil {
 			_ = s.arm(h, true) // else it stays fired
@@ -332,7 +347,7 @@ func (s *home) carryOut(h *handle, r *Request) *Reply {
 }
 
 // send needs the sender's identity only for the signal to a process of this node, which tells it.
-func (s *home) send(h *handle, r *Request) unix.Errno {
+func (s *home) send(h *handle, r *Request, o outcome) unix.Errno {
 	if h.kept.Access == unix.O_RDONLY {
 		return unix.EBADF
 	}
@@ -341,7 +356,7 @@ func (s *home) send(h *handle, r *Request) unix.Errno {
 	if s.armed[h.inode] == nil && h.registered() != 0 {
 		as = r.Who
 	}
-	e := h.send(as, r.Message, r.Priority)
+	e := h.send(o, as, r.Message, r.Priority)
 	s.look(h.inode, r.Who)
 	return e
 }

@@ -77,17 +77,38 @@ func TestRepeatedRequestRunsOnce(t *testing.T) {
 	s.expect(third, 0, 2) // a failed request may be retried
 }
 
-// A restarted daemon has lost the reply, but knows that it must not send the message again.
+// A restarted daemon repeats a call only if it had no effect, wherever the previous daemon was killed.
 func TestRepeatedRequestAfterRestart(t *testing.T) {
-	before, after := newTestHome(t), newTestHome(t)
-	send := &Request{Op: Op_SEND, Handle: "w", Call: 1, Message: []byte("x")}
-	before.expect(send, 0, 1)
-	after.expect(&Request{Op: Op_CLOSE, Handle: "w"}, 0, 0)
-	q, err1 := openQueue(unix.AT_FDCWD, ownPath(before.handles["w"].fd))
-	record, err2 := os.Open(ownPath(int(before.handles["w"].record.Fd())))
-	testkit.Must(t, errors.Join(err1, err2))
-	after.inherit([]*os.File{q.file, record})
-	after.expect(send, unix.EIO, 1)
+	s := newTestHome(t)
+	send := func(call uint64) *Request {
+		return &Request{Op: Op_SEND, Handle: "rw", Call: call, Message: []byte("x")}
+	}
+	receive := &Request{Op: Op_RECEIVE, Handle: "rw", Call: 2}
+	s.expect(send(1), 0, 1)
+	s.expect(receive, 0, 0)
+	const oldVersion, notStarted, helperKilled = 3, 4, 5
+	s.handles["rw"].kept.Calls = append(s.handles["rw"].kept.Calls, oldVersion)
+	for _, call := range []uint64{notStarted, helperKilled} {
+		h := s.handles["rw"]
+		o, err := h.outcomeFor(call)
+		testkit.Must(t, err)
+		if h.kept.Calls = append(h.kept.Calls, call); call == helperKilled {
+			sys.StoreKept(o[offStarted:], 1)
+		}
+		q, err1 := openQueue(unix.AT_FDCWD, ownPath(h.fd))
+		record, err2 := sys.Dup(h.record)
+		testkit.Must(t, errors.Join(h.save(), err1, err2))
+		s = newTestHome(t)
+		s.expect(&Request{Op: Op_CLOSE, Handle: "rw"}, 0, 0)
+		s.inherit([]*os.File{q.file, record})
+	}
+	s.expect(send(1), 0, 0)
+	if got := s.expect(receive, 0, 0); string(got.Message) != "x" {
+		t.Errorf("received %v", got)
+	}
+	s.expect(send(oldVersion), unix.EIO, 0)
+	s.expect(send(helperKilled), unix.EIO, 0)
+	s.expect(send(notStarted), 0, 1)
 }
 
 func TestInvalidRequests(t *testing.T) {

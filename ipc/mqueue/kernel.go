@@ -106,18 +106,17 @@ func byName(who *Who, nr uintptr, name []byte, flags uint32) (int64, unix.Errno)
 		Mem: []sys.Memory{{Arg: 0, Data: append(bytes.Clone(name), 0)}}})
 }
 
-func (q queue) send(who *Who, message []byte, priority uint32) unix.Errno {
-	_, e := execute(who, sys.Call{Nr: unix.SYS_MQ_TIMEDSEND,
+func (q queue) send(o outcome, who *Who, message []byte, priority uint32) unix.Errno {
+	return unix.Errno(o.execute(who, sys.Call{Nr: unix.SYS_MQ_TIMEDSEND,
 		Args: [6]uint64{uint64(q.fd), 0, uint64(len(message)), uint64(priority)},
-		Mem:  []sys.Memory{{Arg: 1, Data: message}}})
-	return e
+		Mem:  []sys.Memory{{Arg: 1, Data: message}}}).Errno)
 }
 
-func (q queue) receive(size int64) (message []byte, priority uint32, e unix.Errno) {
-	message, word := make([]byte, size), make([]byte, 4)
-	n, e := execute(nil, sys.Call{Nr: unix.SYS_MQ_TIMEDRECEIVE, Args: [6]uint64{uint64(q.fd), 0, uint64(size)},
-		Mem: []sys.Memory{{Arg: 1, Data: message}, {Arg: 3, Data: word}}})
-	return message[:max(n, 0)], binary.NativeEndian.Uint32(word), e
+func (q queue) receive(o outcome) (message []byte, priority uint32, e unix.Errno) {
+	reply := o.execute(nil, sys.Call{Nr: unix.SYS_MQ_TIMEDRECEIVE,
+		Args: [6]uint64{uint64(q.fd), 0, uint64(len(o) - offMessage)},
+		Mem:  []sys.Memory{{Arg: 1, Data: o[offMessage:], Fixed: true}, {Arg: 3, Data: o[offPriority:], Fixed: true}}})
+	return reply.Message, reply.Priority, unix.Errno(reply.Errno)
 }
 
 // attributes is those of struct mq_attr.
