@@ -12,17 +12,19 @@
 // Futexes are local to one kernel. futex.go therefore uses package futex to find the waiters on a page that has been
 // on another node, and wakes those whose futex word has changed.
 //
-// Messages use one link per node, which loses no messages when a connection breaks (link.go). A node is considered
-// dead when the cluster declares it dead or its iod daemon restarts. PID 1 stores all files, so that no process reads
-// zeros during a restart. The restarted daemon recovers the pages that were on the home node and refuses access to the
-// rest (recovery.go). An object with corrupt files is truncated to zero; other objects are unaffected.
+// Messages use one link per node, which loses no messages when a connection breaks (link.go). PID 1 stores all
+// files, so that no process reads zeros while iod restarts. A page in transit has a copy in its object's journal
+// (journal.go). The restarted daemon recovers the objects (recovery.go) and the last event (event.go), and
+// resynchronizes with the other nodes (resync.go). An object with corrupt files is truncated to zero; other objects
+// are unaffected.
 //
 // A node drops its read-only copies by its own clock when its membership lease expires (membership.go).
 //
 // # Goroutines and locks
 //
 // Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, three for the
-// lease, three per link, and one per object being registered. A temporary thread freezes each process. Service.mu
+// lease, three per link, one per resynchronization, and one per object being registered.
+// A temporary thread freezes each process. Service.mu
 // guards all state and is held from reading an event until the event is recorded. It is never held while freezing a
 // process or writing to a connection.
 //

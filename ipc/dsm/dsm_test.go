@@ -63,7 +63,7 @@ func TestPageThatCannotLeave(t *testing.T) {
 	o, err := serviceOf(t).Share("file", File{File: memoryFile(t, "file", "data")})
 	testkit.Must(t, err)
 	defer o.Close()
-	_ = o.away.Close()
+	_ = o.marks.Close()
 	if m := (memory{o}); m.Leaves(0) {
 		t.Error("it leaves without a mark")
 	} else if data, ok := m.Get(0); string(data) != "data" || !ok {

@@ -66,7 +66,8 @@ func (o *Object) unguard() {
 	}
 }
 
-// guardRecovered guards the objects that have lost pages with an earlier daemon.
+// guardRecovered guards the objects of an earlier daemon that have members or have lost pages. It also registers
+// what services have mapped without a guard.
 func (s *Service) guardRecovered() {
 	for _, o := range s.Objects("") {
 		if o.atHome() && o.State().Lost {
@@ -74,7 +75,12 @@ func (s *Service) guardRecovered() {
 			o.guard()
 			release()
 		}
-		o.Close()
+		s.mu.Lock()
+		if len(o.visits) > 0 {
+			o.begin()
+		}
+		o.release()
+		s.unlock()
 	}
 }
 

@@ -86,8 +86,9 @@ func (s *Service) read(fd int) *fault {
 	if m == nil {
 		return nil
 	}
-	e, err := m.uffd.Next()
-	if err != nil { // a signal has ended the wait
+	defer s.events.done()
+	e, ok := s.events.read(m)
+	if !ok { // a signal has ended the wait
 		return nil
 	}
 	if e.Event != sys.EventFault {

@@ -35,8 +35,8 @@ const (
 // link carries the messages to and from a node, once and in order. Each side opens a connection for what it sends,
 // and keeps that until the other has acknowledged it. All is under Service.mu.
 //
-// Each side has a session, which is higher than its earlier ones. A new session of the other side means that this has
-// forgotten all, and has no page of ours any more.
+// Each side has a session, which is higher than its earlier ones. A new session of the other side means that it has
+// lost the messages in flight, and has dropped its read-only copies of our pages.
 type link struct {
 	s      *Service
 	node   id.Node
@@ -52,6 +52,7 @@ type link struct {
 	acked, written uint64
 	writing        bool
 	blocked        map[*Object]bool // wait for room in the queue
+	transits       []*transit       // in the queue
 
 	in        ics.Stream
 	got, told uint64
@@ -68,7 +69,10 @@ func (s *Service) link(n id.Node) *link {
 		blocked: map[*Object]bool{}}
 	l.ctx, l.end = context.WithCancelCause(s.h.Life(n))
 	s.links[n] = l
-	s.start(l.run)
+	if s.start(l.run); s.inherited[n] {
+		delete(s.inherited, n)
+		s.resync(n, ErrLost)
+	}
 	return l
 }
 
@@ -94,7 +98,8 @@ func (l *link) run() {
 	s.mu.Lock()
 	defer s.unlock()
 	if s.ctx.Err() == nil {
-		l.reset(context.Cause(l.ctx))
+		s.down(l.node, context.Cause(l.ctx))
+		l.reset()
 		delete(s.links, l.node)
 	}
 }
@@ -164,21 +169,22 @@ func (l *link) use(c ics.Stream) {
 // meet takes the session of the other side, and reports whether that is its latest.
 func (l *link) meet(session uint64) bool {
 	if l.theirs != 0 && session > l.theirs {
-		l.reset(fmt.Errorf("the node's iod has restarted: %w", ErrLost))
+		l.reset()
+		l.s.resync(l.node, fmt.Errorf("the node's iod has restarted: %w", ErrLost))
 	}
 	l.theirs = max(l.theirs, session)
 	return l.theirs == session && l.ctx.Err() == nil
 }
 
-// reset forgets the other side.
-func (l *link) reset(why error) {
-	l.s.down(l.node, why)
+// reset forgets the connections and messages.
+func (l *link) reset() {
 	for _, c := range []ics.Stream{l.in, l.out} {
 		if c != nil {
 			_ = c.SetDeadline(time.Unix(1, 0)) // its goroutine closes it, which may take time
 		}
 	}
 	l.in, l.out, l.queue, l.acked, l.written, l.got, l.told = nil, nil, nil, 0, 0, 0, 0
+	l.transits = nil
 	clear(l.blocked)
 }
 
@@ -216,6 +222,9 @@ func (l *link) ack(got uint64) bool {
 		return false
 	}
 	l.queue, l.acked, l.written = l.queue[got-l.acked:], got, max(l.written, got)
+	for ; len(l.transits) > 0 && l.transits[0].end <= got; l.transits = l.transits[1:] {
+		l.transits[0].arrived()
+	}
 	if len(l.blocked) > 0 && len(l.queue) < maxQueued/2 {
 		blocked := l.blocked
 		l.blocked = map[*Object]bool{}

@@ -18,11 +18,12 @@ import (
 // confused.
 type mapping struct {
 	layout
-	o    *Object
-	uffd sys.Userfault
-	file *os.File // the same
-	note *os.File // its layout, for the next life
-	box  *keeper.Box
+	o     *Object
+	uffd  sys.Userfault
+	file  *os.File // the same
+	inode uint64   // of that
+	note  *os.File // its layout, for the next life
+	box   *keeper.Box
 
 	last, next coherence.Page // a fault between these goes on with a sequence
 	asked      coherence.Page // up to which that has asked
@@ -33,6 +34,7 @@ type mapping struct {
 type layout struct {
 	Private bool // it never writes to the object
 	Windows windows
+	User    uint32 // who is charged for it
 }
 
 // window is some pages in a row, from an offset of the object.
@@ -96,12 +98,23 @@ func unpolled(fd int) *os.File {
 	return os.NewFile(uintptr(fd), "userfaultfd")
 }
 
+// hasRoom reports whether a user may have another mapping. Each needs four descriptors, and half of the daemon's are
+// left to other uses. A fork cannot be refused, but counts.
+func (s *Service) hasRoom(user uint32) bool {
+	const maxMappings = 1 << 16
+	var files unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // cannot fail
+	return s.users.Allows(user, int(min(files.Cur/8, maxMappings)))
+}
+
 // add serves a userfaultfd from now on. It is served also after an error, which says that PID 1 does not keep it.
 func (o *Object) add(uffd *os.File, l layout) (*mapping, error) {
 	s := o.s
 	m := &mapping{layout: l, o: o, file: uffd, last: ^coherence.Page(0)}
 	_ = sys.Control(uffd, func(fd int) error { m.uffd = sys.Userfault(fd); return nil }) // it is open
 	o.mappings, s.mappings[m.uffd], s.forked = append(o.mappings, m), m, time.Now()
+	m.inode, _ = sys.Inode(int(m.uffd))
+	s.users.Add(l.User)
 	s.futexes.Doubt() // a thread can come to wait for a dead owner although no page leaves
 	return m, errors.Join(m.keep(), s.listen(int(m.uffd)))
 }
@@ -110,6 +123,7 @@ func (m *mapping) close() {
 	s := m.o.s
 	m.o.mappings = slices.DeleteFunc(m.o.mappings, func(other *mapping) bool { return other == m })
 	delete(s.mappings, m.uffd)
+	s.users.Remove(m.User)
 	_ = unix.EpollCtl(s.poll, unix.EPOLL_CTL_DEL, int(m.uffd), nil)
 	if m.box != nil {
 		m.box.Drop()
@@ -132,7 +146,9 @@ func (m *mapping) event(e sys.UserfaultMessage) {
 	var err error
 	switch o, a := m.o, e.Args; e.Event {
 	case sys.EventFork:
-		_, err = o.add(unpolled(int(uint32(a[0]))), layout{Private: m.Private, Windows: slices.Clone(m.Windows)})
+		child := m.layout
+		child.Windows = slices.Clone(m.Windows)
+		_, err = o.add(unpolled(int(uint32(a[0]))), child)
 	case sys.EventRemap:
 		m.Windows = m.Windows.moved(a[0], a[1], a[2])
 		err = m.keep()

@@ -3,6 +3,7 @@ package dsm
 import (
 	"bytes"
 	"errors"
+	"maps"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,7 +15,13 @@ import (
 // memory is an object as coherence.Memory.
 type memory struct{ *Object }
 
-func (o memory) Send(to id.Node, m coherence.Message) { o.send(to, m) }
+func (o memory) Send(to id.Node, m coherence.Message) {
+	if o.atHome() {
+		o.sendFromHome(to, m)
+	} else {
+		o.sendFromMember(m)
+	}
+}
 
 // Stop protects the page in every mapping. The kernel refuses that while an event of one is unread: a child that has
 // the page, or a new address, would be missed.
@@ -40,8 +47,16 @@ func (o *Object) stall(d time.Duration) {
 	o.s.wakeIn(d)
 }
 
-// Get is good until the next call.
+// Get is good until the next call. A member calls it only to give up write access.
 func (o memory) Get(p coherence.Page) ([]byte, bool) {
+	data, ok := o.readPage(p)
+	if o.stay.resumable {
+		o.recordReturn(p, data, ok)
+	}
+	return data, ok
+}
+
+func (o *Object) readPage(p coherence.Page) ([]byte, bool) {
 	n, err := unix.Pread(o.fd, o.s.scratch[:], int64(p)*pageSize)
 	if err != nil {
 		o.withhold(p, "cannot read the page", err)
@@ -69,8 +84,12 @@ func (o memory) Put(p coherence.Page, data []byte) bool {
 			_, err = o.file.WriteAt(data, int64(at))
 		}
 	}
-	if err == nil {
+	if err == nil && o.atHome() {
 		err = o.mark(p, 0)
+		o.endTransit(p)
+		for _, v := range o.visits {
+			delete(v.loans, p)
+		}
 	}
 	if err != nil {
 		o.s.h.Log.Error("cannot store a page of shared memory; accessing it raises SIGBUS", "op", "dsm",
@@ -79,8 +98,12 @@ func (o memory) Put(p coherence.Page, data []byte) bool {
 	return err == nil
 }
 
+// Leaves ensures that sendFromHome, which knows the recipient, can mark the page.
 func (o memory) Leaves(p coherence.Page) bool {
-	err := o.mark(p, 1)
+	err := o.mark(p, 0)
+	if o.box == nil {
+		err = errors.New("PID 1 has not stored the object")
+	}
 	if err != nil {
 		o.withhold(p, "cannot record the transfer for a restart of iod", err)
 	}
@@ -88,32 +111,34 @@ func (o memory) Leaves(p coherence.Page) bool {
 }
 
 func (o memory) Drop(p coherence.Page) {
+	if !o.atHome() { // else sendFromHome does it
+		o.drop(p)
+	}
+}
+
+func (o *Object) drop(p coherence.Page) {
 	o.punch(int64(p)*pageSize, pageSize)
 	o.doubt()
 }
 
-// mark notes for the next life whether a page is away from home.
-func (o *Object) mark(p coherence.Page, away byte) (err error) {
-	switch {
-	case away != 0 && o.box == nil:
-		err = errors.New("PID 1 has not stored the object")
-	case o.away != nil:
-		_, err = o.away.WriteAt([]byte{away}, int64(p))
-	}
-	return err
-}
-
 // punch takes bytes out of the file, and out of all page tables. Only a seal would prevent that, and create has
 // looked.
-func (o *Object) punch(at, size int64) {
-	for errors.Is(unix.Fallocate(o.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, size), unix.EINTR) {
+func (o *Object) punch(at, size int64) { punch(o.fd, at, size) }
+
+func punch(fd int, at, size int64) {
+	for errors.Is(unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, size), unix.EINTR) {
 	}
 }
 
 func (o memory) Truncate(size uint64) {
+	if size < o.size {
+		for _, v := range o.visits {
+			maps.DeleteFunc(v.loans, func(p coherence.Page, _ uint64) bool { return p >= coherence.Pages(size) })
+		}
+	}
 	err := unix.Ftruncate(o.fd, int64(size))
-	if o.size = size; o.away != nil && err == nil {
-		err = o.away.Truncate(int64(coherence.Pages(size)))
+	if o.size = size; o.marks != nil && err == nil {
+		err = o.marks.Truncate(int64(coherence.Pages(size)))
 	}
 	if err != nil {
 		o.s.h.Log.Error("cannot resize shared memory", "op", "dsm", "object", o.Key.Name, "size", size, "err", err)
@@ -121,6 +146,9 @@ func (o memory) Truncate(size uint64) {
 }
 
 func (o memory) Arrived(p coherence.Page, ok bool) {
+	if o.stay.granted {
+		o.recordGrant(p, ok)
+	}
 	waiters := o.waiting[p]
 	delete(o.waiting, p)
 	for _, w := range waiters {

@@ -155,5 +155,5 @@ func (s *Service) serveMapping(_ context.Context, p api.Mapping) (none struct{},
 		return none, err
 	}
 	defer func() { _ = uffd.Close() }()
-	return none, l.o.register(uffd, window{p.Start, p.End, m.Offset + p.Start - m.Start}, p.Private)
+	return none, l.o.register(p.PID, uffd, window{p.Start, p.End, m.Offset + p.Start - m.Start}, p.Private)
 }

@@ -22,14 +22,15 @@ import (
 type Object struct {
 	Key Key
 
-	s      *Service
-	serial uint64
-	file   *os.File
-	fd     int
-	own    identity
-	seen   sys.FileID
-	away   *os.File // at home: a byte for each page, not 0 if its data is elsewhere
-	box    *keeper.Box
+	s       *Service
+	serial  uint64
+	file    *os.File
+	fd      int
+	own     identity
+	seen    sys.FileID
+	marks   *os.File // see markAway
+	journal journal
+	box     *keeper.Box
 
 	refs    int
 	changed chan struct{}
@@ -48,14 +49,18 @@ type Object struct {
 	resizes       []*bool                 // that are under way: whether each is done
 	evicting      []coherence.Page
 	drops, looked int // how often a page has left; of these, after which the futexes were looked at
+	transits      map[coherence.Page]*transit
+	stay          stay
 	counts
 
 	// At home.
-	registering, registered bool      // its processes
-	unregistered            error     // why that has failed
-	guarded                 bool      // see guard
-	joins                   []id.Node // that wait for it
-	holds                   int       // keep it from becoming native
+	visits                  map[id.Node]*visit
+	offers                  map[id.Node]uint64 // the token in the last Join of each node
+	registering, registered bool               // its processes
+	unregistered            error              // why that has failed
+	guarded                 bool               // see guard
+	joins                   []id.Node          // that wait for it
+	holds                   int                // keep it from becoming native
 	used                    time.Time
 	contended               time.Time // when a thread was last seen waiting for a robust mutex in it
 }
@@ -148,7 +153,7 @@ func (o *Object) length() uint64 {
 	return uint64(st.Size)
 }
 
-// Resize is ftruncate(2) on all nodes.
+// Resize is ftruncate(2) on all nodes. Only the home may call it.
 func (o *Object) Resize(ctx context.Context, size int64) error { return o.resize(ctx, size, false) }
 
 // Grow is Resize, unless it has more bytes.
@@ -164,6 +169,8 @@ func (o *Object) resize(ctx context.Context, size int64, grow bool) error {
 		return o.failed
 	case grow && uint64(size) <= o.length():
 		return nil
+	case !o.atHome(): // a restart of iod could lose the request
+		return unix.EINVAL
 	case o.native():
 		return o.file.Truncate(size)
 	}
@@ -279,6 +286,7 @@ func (o *Object) send(to id.Node, m coherence.Message) { o.s.link(to).send(o.Key
 // admit lets a node join, once the processes here are registered.
 func (o *Object) admit(n id.Node) {
 	if o.used = time.Now(); o.registered {
+		o.beginVisit(n)
 		o.home.Receive(n, coherence.Message{Kind: coherence.Join})
 		return
 	}
@@ -323,13 +331,19 @@ func (o *Object) begin() {
 // direct gives a native object a directory.
 func (o *Object) direct(lost []coherence.Page) {
 	o.size = o.length()
-	o.home = coherence.NewHome(memory{o}, o.size, lost)
+	o.home = o.newDirectory(lost)
 	o.party = o.home
 	kick(o.s.made)
 }
 
 // expel takes a dead node out.
 func (o *Object) expel(n id.Node) {
+	o.endVisit(n)
+	o.remove(n)
+}
+
+// remove takes a node out of the directory. The pages that it may write are lost.
+func (o *Object) remove(n id.Node) {
 	before := o.home.Lost()
 	o.joins = slices.DeleteFunc(o.joins, func(m id.Node) bool { return m == n })
 	if o.home.Down(n); o.home.Lost() > before {
@@ -344,6 +358,8 @@ func (o *Object) lose(why error) {
 		delete(o.s.objects, o.Key)
 	}
 	o.party, o.member, o.failed = nil, nil, why
+	o.stay = stay{}
+	_ = o.saveStay() // fails only if none was saved
 	o.punch(0, math.MaxInt64)
 	for p := range o.waiting {
 		memory{o}.Arrived(p, false)
@@ -362,7 +378,10 @@ func (o *Object) wakeAll() {
 
 // tidy does what is due when an object is used less.
 func (o *Object) tidy() {
-	if o.registering || o.holds > 0 || !o.s.all[o] {
+	if o.stay.returning {
+		o.returnPages()
+	}
+	if o.stay.suspended || o.registering || o.holds > 0 || !o.s.all[o] {
 		return
 	}
 	if o.home != nil && o.home.Alone() && o.looked == o.drops && time.Since(o.used) > lingerTime &&
@@ -398,8 +417,11 @@ func (o *Object) evict() bool {
 	}
 	if len(o.evicting) > 0 {
 		l.blocked[o] = true
+	} else if len(o.transits) > 0 && !l.blocked[o] {
+		l.blocked[o] = true
+		o.send(o.Key.Home, coherence.Message{Kind: acknowledge})
 	}
-	return len(o.resizes) == 0 && o.member.Leave()
+	return len(o.resizes)+len(o.transits) == 0 && o.member.Leave()
 }
 
 func (o *Object) forget() {
@@ -413,5 +435,6 @@ func (o *Object) forget() {
 	if o.box != nil {
 		o.box.Drop()
 	}
-	_, _ = o.file.Close(), o.away.Close()
+	clear(o.transits)
+	_, _, _ = o.file.Close(), o.marks.Close(), o.journal.Close()
 }

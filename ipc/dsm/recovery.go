@@ -11,13 +11,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
 )
 
-// label is the first file of a set on the shelf. That of an object is followed by its file and, at home, by that of
-// the pages that are away; that of a mapping by its userfaultfd.
+// label is the first file of a set on the shelf. That of an object is followed by its file and that of its
+// marks; that of a mapping by its userfaultfd.
 type label struct {
 	Key    Key        `json:",omitzero"`
 	Seen   sys.FileID `json:",omitzero"`
@@ -67,12 +68,8 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 	l := label{Key: key, Seen: f.Seen}
 	note, err1 := newNote(objectNote, s.serial)
 	file, err2 := sys.Dup(f.File)
-	set, err := []*os.File{note, file}, cmp.Or(err1, err2, l.write(note))
-	if key.Home == s.h.Self && err == nil {
-		var away *os.File
-		away, err = sys.MemoryFile("ssi-away", 0, nil)
-		set = append(set, away)
-	}
+	marks, err3 := sys.MemoryFile("ssi-away", 0, nil)
+	set, err := []*os.File{note, file, marks}, cmp.Or(err1, err2, err3, l.write(note))
 	var o *Object
 	if err == nil {
 		o, err = s.objectOf(s.serial, l, set)
@@ -84,7 +81,6 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 		keeper.CloseAll(set)
 		return nil, err
 	}
-	_ = note.Close()
 	s.all[o], s.objects[key] = true, o
 	kick(s.made)
 	return o, nil
@@ -93,18 +89,20 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 // newObject has no file.
 func (s *Service) newObject(serial uint64, key Key) *Object {
 	return &Object{Key: key, s: s, serial: serial, fd: -1, changed: make(chan struct{}),
-		waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}, updated: map[coherence.Page]bool{}}
+		waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}, updated: map[coherence.Page]bool{},
+		transits: map[coherence.Page]*transit{}, visits: map[id.Node]*visit{}, offers: map[id.Node]uint64{}}
 }
 
 // objectOf makes one of its set.
 func (s *Service) objectOf(serial uint64, l label, set []*os.File) (o *Object, err error) {
 	o = s.newObject(serial, l.Key)
-	if len(set) < 2 || o.atHome() != (len(set) > 2) {
+	if len(set) < 2 || o.atHome() && len(set) < 3 { // older versions keep marks only at home
 		return nil, fmt.Errorf("it has %d files", len(set))
 	}
-	if o.seen, o.file, o.fd = l.Seen, set[1], int(set[1].Fd()); o.atHome() {
-		o.away = set[2]
+	if o.seen, o.file, o.fd = l.Seen, set[1], int(set[1].Fd()); len(set) > 2 {
+		o.marks = set[2]
 	}
+	o.journal = journal{set[0]}
 	o.own, err = identify(fmt.Sprintf("/proc/self/fd/%d", o.fd))
 	return o, err
 }
@@ -129,20 +127,28 @@ type heritage map[uint64]*remains
 type remains struct {
 	object   *Object
 	file     *os.File
-	lost     []coherence.Page
+	marked   []coherence.Page
 	mappings *Object // has these until all sets are there, and for good if the object cannot go on
 	damage   error
 }
 
-// recover takes what an earlier life has left. It is as if all other nodes had died.
+// recover takes what an earlier life has left.
 func (s *Service) recover() (err error) {
 	if s.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}
+	if s.events, err = openEventLog(keeper.RunDir + "/dsm.event"); err != nil {
+		return err
+	}
 	left := heritage{}
 	err = s.h.Keep.Replace("shared memory", s.shelf, func(set []*os.File) { left.take(s, set) })
+	const storedEvents = "shared memory events"
+	parked, _ := s.h.Keep.Take(storedEvents) // the first daemon finds none
+	s.events.replay(left, parked)
 	left.resume(s)
-	return err
+	s.events.done()
+	_ = parked.Close()
+	return cmp.Or(err, s.h.Keep.Put(storedEvents, s.events.parked))
 }
 
 // take puts a set on the new shelf.
@@ -167,16 +173,16 @@ func (h heritage) take(s *Service, set []*os.File) {
 			r.object, err = s.objectOf(serial, l, set)
 		}
 		if err == nil {
-			r.lost, err = r.object.marked()
+			r.marked, err = r.object.marked()
 		}
 		if err == nil {
 			var unkept error
 			r.object.box, unkept = s.shelf.Put(set...)
 			r.object.complain(unkept)
-		} else {
-			r.object = nil
-			keeper.CloseAll(set[2:])
+			return // the label is its journal
 		}
+		r.object = nil
+		keeper.CloseAll(set[2:])
 	}
 	r.damage = cmp.Or(r.damage, err)
 	_ = set[0].Close()
@@ -196,7 +202,7 @@ func (h heritage) resume(s *Service) {
 			m.o = o
 		}
 		s.all[o] = true
-		o.resume(r.lost)
+		o.resume(r.marked)
 		o.wakeAll() // its faults may have been read
 	}
 	kick(s.made)
@@ -219,43 +225,29 @@ func (r *remains) giveUp() {
 		"object", name, "err", err)
 }
 
-// marked is the pages that are away from home.
-func (o *Object) marked() (away []coherence.Page, err error) {
-	marks := make([]byte, pageSize)
-	for at := int64(0); o.away != nil; at += pageSize {
-		if at, err = o.away.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-			break
-		} else if err != nil {
-			return nil, err
-		}
-		n, err := o.away.ReadAt(marks, at)
-		if err != nil && !errors.Is(err, io.EOF) {
-			return nil, err
-		}
-		for i, mark := range marks[:n] {
-			if mark != 0 {
-				away = append(away, coherence.Page(at+int64(i)))
-			}
-		}
-	}
-	return away, nil
-}
-
 // resume goes on with an object of an earlier life.
-func (o *Object) resume(lost []coherence.Page) {
+func (o *Object) resume(marked []coherence.Page) {
 	if !o.atHome() {
-		o.lose(ErrLost)
+		if o.recoverStay(marked) {
+			o.s.objects[o.Key], o.s.inherited[o.Key.Home] = o, true
+		} else {
+			o.lose(ErrLost)
+		}
 		return
 	}
-	for _, p := range lost {
+	for _, p := range marked {
 		o.punch(int64(p)*pageSize, pageSize)
+	}
+	lost := o.recoverVisits(marked)
+	for n := range o.visits {
+		o.s.inherited[n] = true
 	}
 	if len(lost) > 0 {
 		o.s.h.Log.Warn("pages of shared memory are lost after a restart of iod; accessing them raises SIGBUS",
 			"op", "dsm",
 			"object", o.Key.Name, "pages", len(lost))
 	}
-	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings) > 0 {
+	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 {
 		o.direct(lost)
 		o.doubt()
 	}
@@ -265,6 +257,16 @@ func (o *Object) resume(lost []coherence.Page) {
 func (s *Service) settle() {
 	defer close(s.settled)
 	s.mu.Lock()
+	for len(s.inherited) > 0 && s.ctx.Err() == nil {
+		_, changed := s.h.Members()
+		if _, known := s.h.Session(0); !known { // every node would seem dead
+			_ = s.wait(s.ctx, changed) // the loop checks the context
+			continue
+		}
+		for n := range s.inherited {
+			s.link(n)
+		}
+	}
 	var links []*link
 	if len(s.all) > 0 {
 		for _, n := range s.h.Others() {

@@ -126,7 +126,8 @@ func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (uint64, 
 		return 0, err
 	}
 	size := (r.Length + pageSize - 1) &^ (pageSize - 1)
-	if err = o.register(uffd, window{at, at + size, r.Offset}, r.Flags&unix.MAP_TYPE == unix.MAP_PRIVATE); err == nil {
+	err = o.register(p.PID, uffd, window{at, at + size, r.Offset}, r.Flags&unix.MAP_TYPE == unix.MAP_PRIVATE)
+	if err == nil {
 		_, err = call(t, unix.SYS_MPROTECT, at, size, r.Prot&(unix.PROT_READ|unix.PROT_WRITE|unix.PROT_EXEC))
 	}
 	if err != nil {
@@ -146,14 +147,18 @@ func call(t *inject.Thread, nr int, args ...any) (uint64, error) {
 }
 
 // register serves a mapping of a process that stands still, by a new userfaultfd of that. uffd stays the caller's.
-func (o *Object) register(uffd *os.File, w window, private bool) error {
+func (o *Object) register(pid int, uffd *os.File, w window, private bool) error {
+	user := uint32(statusOf(pid, "Uid")[0])
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	if !o.s.hasRoom(user) {
+		return fmt.Errorf("register %s: user %d has too many shared mappings: %w", o.Key, user, unix.ENOMEM)
+	}
 	own, err := unix.FcntlInt(uffd.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("register %s: %w", o.Key, err)
 	}
-	o.s.mu.Lock()
-	defer o.s.unlock()
-	m, err := o.add(unpolled(own), layout{Private: private, Windows: windows{w}})
+	m, err := o.add(unpolled(own), layout{Private: private, Windows: windows{w}, User: user})
 	if err = cmp.Or(err, m.uffd.RegisterShared(w.Start, w.End)); err != nil {
 		m.close()
 		return fmt.Errorf("register %s at %#x: %w", o.Key, w.Start, err)
@@ -245,9 +250,9 @@ func (o *Object) registerIn(p *inject.Process) error {
 			return err
 		}
 		w, private := window{a.Start, a.End, a.Offset}, !a.has("sh")
-		if err = o.register(uffd, w, private); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EPERM) {
+		if err = o.register(p.PID, uffd, w, private); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EPERM) {
 			if err = o.replace(p, t, a); err == nil {
-				err = o.register(uffd, w, private)
+				err = o.register(p.PID, uffd, w, private)
 			}
 		}
 		if _ = uffd.Close(); err != nil {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"os"
 	"strings"
 	"sync"
@@ -20,6 +22,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/mapguard"
+	"ssi/internal/rate"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
@@ -75,6 +78,9 @@ type Service struct {
 	serial     uint64
 	mappings   map[sys.Userfault]*mapping
 	links      map[id.Node]*link
+	inherited  map[id.Node]bool // nodes with visits of the previous iod, until they have a link
+	users      rate.Shares      // of mappings
+	events     *eventLog
 	unsent     []*link
 	leases     map[uint64]lease
 	stalled    map[*Object]bool
@@ -91,7 +97,7 @@ func newService(h *iod.Host) *Service {
 	s := &Service{h: h, poll: -1, settled: make(chan struct{}), made: make(chan struct{}, 1),
 		futexes: futex.NewWatcher(), objects: map[Key]*Object{}, all: map[*Object]bool{},
 		mappings: map[sys.Userfault]*mapping{}, links: map[id.Node]*link{}, stalled: map[*Object]bool{},
-		waits: map[int]*fault{}, stops: newStops(), leases: map[uint64]lease{}}
+		waits: map[int]*fault{}, stops: newStops(), leases: map[uint64]lease{}, inherited: map[id.Node]bool{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -115,6 +121,7 @@ func New(h *iod.Host) (s *Service, err error) {
 	h.Transport.HandleBulk(streamName, s.accept)
 	h.API.Handle(api.MethodPages, api.Limited(false, api.Answers(s.pages)))
 	h.Transport.Handle(methodOwnerLives, ics.Unary(s.serveOwnerLives))
+	h.Transport.Handle(methodResyncs, ics.Unary(serveResyncs))
 	h.Calls.Handle(unix.SYS_MADVISE, s.nativeOnly)
 	h.Calls.Handle(unix.SYS_REMAP_FILE_PAGES, s.nativeOnly)
 	s.handleMoves()
@@ -194,7 +201,8 @@ func (s *Service) join(ctx context.Context, key Key, done func(*Object) bool) (o
 	}
 	s.mu.Lock()
 	defer s.unlock()
-	for range 3 { // the request may have been for an earlier life of its role
+	s.link(key.Home) // first resynchronizes the inherited objects
+	for range 3 {    // the request may have been for an earlier life of its role
 		if o, err = s.open(key, File{File: f}); err != nil {
 			return nil, err
 		}
@@ -253,7 +261,8 @@ func (s *Service) open(key Key, f File) (*Object, error) {
 			return nil, fmt.Errorf("share %s: %w", key, err)
 		}
 		if !o.atHome() {
-			o.send(key.Home, coherence.Message{Kind: coherence.Join})
+			o.stay.token = 1 + rand.Uint64N(math.MaxInt64)
+			o.send(key.Home, coherence.Message{Kind: coherence.Join, N: o.stay.token})
 		}
 	}
 	o.refs++
@@ -289,54 +298,30 @@ func (s *Service) sweep() {
 // receive takes a message of another node.
 func (s *Service) receive(from id.Node, name string, m coherence.Message) {
 	if m.Kind < coherence.Joined {
-		switch o := s.objects[Key{s.h.Self, name}]; {
-		case o == nil && m.Kind == coherence.Join:
-			s.link(from).send(name, coherence.Message{Kind: refused, N: uint64(unix.ENOENT)})
-		case o == nil:
-		case m.Kind == coherence.Join:
-			o.admit(from)
-		case o.home != nil:
-			o.home.Receive(from, m)
-			if o.used = time.Now(); m.Kind == coherence.Leave {
-				o.doubt() // the owner of a robust mutex may have exited there
-			}
-		}
-		return
-	}
-	switch o := s.objects[Key{from, name}]; {
-	case o == nil:
-	case o.member != nil:
-		if m.Kind == coherence.Grant {
-			s.membership.setWake(s.membership.until)
-		}
-		o.member.Receive(from, m)
-	case m.Kind == coherence.Joined: // what comes before is for an earlier visit
-		o.member = coherence.NewMember(from, memory{o})
-		o.party = o.member
-		memory{o}.Truncate(m.N)
-		o.wakeAll()
-		o.announce()
-	case m.Kind == noted:
-		memory{o}.Truncate(m.N)
-		o.noted = true
-		o.announce()
-	case m.Kind == refused:
-		o.lose(unix.Errno(m.N))
+		s.receiveAtHome(s.objects[Key{s.h.Self, name}], from, name, m)
+	} else {
+		s.receiveAsMember(s.objects[Key{from, name}], from, name, m)
 	}
 }
 
 // down ends all that this node has had with another one.
 func (s *Service) down(n id.Node, why error) {
 	for _, o := range s.objects {
-		if o.Key.Home == n && o.member == nil {
-			o.lose(why)
-		} else if o.Key.Home == n {
-			s.h.Log.Warn("shared memory is lost with its home node; accessing it raises SIGBUS", "op", "dsm",
-				"object", o.Key.Name, "home", n, "err", why)
-			o.lose(ErrLost)
-		} else if o.home != nil {
-			o.expel(n)
-		}
+		o.part(n, why)
+	}
+}
+
+// part ends the sharing of an object with a node.
+func (o *Object) part(n id.Node, why error) {
+	switch {
+	case o.Key.Home == n && o.member == nil:
+		o.lose(why)
+	case o.Key.Home == n:
+		o.s.h.Log.Warn("shared memory is lost with its home node; accessing it raises SIGBUS", "op", "dsm",
+			"object", o.Key.Name, "home", n, "err", why)
+		o.lose(ErrLost)
+	case o.home != nil:
+		o.expel(n)
 	}
 }
 

@@ -17,7 +17,19 @@ const (
 	refused coherence.Kind = 64
 	// noted comes before that or Joined if the processes at home have to be registered first. It has the size.
 	noted coherence.Kind = 65
+
+	// From a member. Join and all of these except acknowledge have the token of the visit; see resync.go.
+	acknowledge coherence.Kind = 24 // asks for an acknowledgement
+	resuming    coherence.Kind = 25
+	returned    coherence.Kind = 26
+	notVisiting coherence.Kind = 27 // answers stillVisiting
+	// From the home, with the token.
+	stillVisiting coherence.Kind = 66
+	unknownVisit  coherence.Kind = 67 // answers resuming
 )
+
+// resumable is the access in Joined if the home has recorded the token.
+const resumable = coherence.Read
 
 const (
 	lengthSize = 4

@@ -231,8 +231,8 @@ func sharedRolesDie(c *harness.Cluster) {
 	two := holds(c, 2, "two", i, "attach get 8192 put 12288 3", reads+" detach")
 	three := holds(c, 3, "three", i, "attach get 8192 put 16384 4", reads)
 	c.KillDaemon(2, "iod")
-	c.ExpectEqual("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
-	c.ExpectEqual("a new process there", c.Script(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
+	c.ExpectEqual("on the node whose role was killed", two(), "1 2 3 4")
+	c.ExpectEqual("a new process there", c.Script(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 3 4")
 	three2 := holds(c, 3, "three2", i, "attach put 16384 5", "")
 	// Damage to the state that PID 1 stores for one segment affects only that segment.
 	other := segment(c, 1, 8192)
@@ -250,9 +250,9 @@ func sharedRolesDie(c *harness.Cluster) {
 	c.WaitLog(1, "shared memory is lost: the state left by the previous iod is damaged")
 	c.ExpectEqual("of the damaged one", damaged()+guest(), "SIGBUS SIGBUS")
 	c.Expect(nil, harness.SharedPrelude+"i="+other+"; on 1 attach; on 2 attach; ipcrm -m $i", "^(attach: EINVAL\n){2}$")
-	c.ExpectEqual("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")
-	c.ExpectEqual("elsewhere", three()+three2(), "SIGBUS SIGBUS SIGBUS SIGBUS")
-	c.ExpectEqual("a new process", c.Script(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 SIGBUS SIGBUS")
+	c.ExpectEqual("at the home whose role was killed", home(), "1 2 3 5 3")
+	c.ExpectEqual("elsewhere", three()+three2(), "1 3 3 5")
+	c.ExpectEqual("a new process", c.Script(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 3 5")
 }
 
 func sharedNodeDies(c *harness.Cluster) {

@@ -36,10 +36,10 @@ pg_ctl -s -D $D/db stop; ipcs -m | grep -c ^0x || grep -c 'FATAL\|PANIC\|ERROR' 
 }
 
 // TestIPCPagesUnderKills: daemons are killed and connections broken at random while three nodes attach a segment and
-// count in it. No process hangs, and a counter that is still readable has lost no increment.
+// count in it. No process fails, and no increment is lost.
 func TestIPCPagesUnderKills(t *testing.T) {
 	c := startSharing(t, 3)
-	rng, whole := rand.New(rand.NewPCG(1, 2)), 0
+	rng := rand.New(rand.NewPCG(1, 2))
 	rounds := harness.Rounds(6, 30)
 	for round := range rounds {
 		i, victim := segment(c, 1, 65536), id.Node(1+rng.IntN(3))
@@ -57,14 +57,10 @@ func TestIPCPagesUnderKills(t *testing.T) {
 		for n := id.Node(1); n <= 3; n++ {
 			said += c.WaitJob(n, fmt.Sprint("count", round))
 		}
-		switch sum := c.Script(1, "/srv/shared "+i+" attach get 4096; ipcrm -m "+i); {
-		case said == "" && sum == "300":
-			whole++
-		case !kills || said == "" && sum != "SIGBUS":
+		if sum := c.Script(1, "/srv/shared "+i+" attach get 4096; ipcrm -m "+i); said != "" || sum != "300" {
 			t.Errorf("round %d, node %d, killed: %v: the sum is %s; they said %q", round, victim, kills, sum, strings.Fields(said))
 		}
 	}
-	t.Logf("%d of %d rounds have lost nothing", whole, rounds)
 }
 
 // TestIPCPagesCutOff: a node that loses contact with the cluster stops reading its copy of a page that others write.

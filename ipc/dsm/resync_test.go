@@ -1,0 +1,170 @@
+package dsm
+
+import (
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/internal/testkit"
+	"ssi/ipc/coherence"
+)
+
+const simNodes, simPages = 3, 4
+
+// simulation has services whose links it carries itself. Node 1 is the home of one object with a counter in each page.
+type simulation struct {
+	t        *testing.T
+	shelf    *keeper.Shelf
+	objects  [1 + simNodes]*Object
+	counters [simPages]uint64
+}
+
+func (w *simulation) newService(n id.Node) *Service {
+	s := newService(&iod.Host{Self: n, Log: slog.New(slog.DiscardHandler)})
+	s.cancel() // it starts no goroutines
+	s.shelf = w.shelf
+	for peer := id.Node(1); peer <= simNodes; peer++ {
+		s.links[peer] = &link{s: s, node: peer, ctx: context.Background(), blocked: map[*Object]bool{}}
+	}
+	return s
+}
+
+// deliver passes on the next message of a link, if it has one.
+func (w *simulation) deliver(from, to id.Node) bool {
+	out, in := w.objects[from].s.links[to], w.objects[to].s.links[from]
+	b := out.queue[in.got-out.acked:]
+	if len(b) > 0 {
+		testkit.Must(w.t, in.take(b[:lengthSize+binary.BigEndian.Uint32(b)]))
+	}
+	return len(b) > 0
+}
+
+func (w *simulation) deliverAll() {
+	for w.deliver(1, 2) || w.deliver(2, 1) || w.deliver(1, 3) || w.deliver(3, 1) {
+	}
+}
+
+// restart replaces a node's service by one that has only its files.
+func (w *simulation) restart(n id.Node) {
+	old, s, left := w.objects[n], w.newService(n), heritage{}
+	old.box.Drop()
+	left.take(s, []*os.File{old.journal.File, old.file, old.marks})
+	left.resume(s)
+	w.objects[n] = s.Find(old.Key)
+	for peer := id.Node(1); peer <= simNodes; peer++ {
+		if other := w.objects[peer].s; peer != n {
+			other.links[n].reset()
+			other.resync(n, ErrLost)
+			s.resync(peer, ErrLost)
+		}
+	}
+}
+
+// use checks a counter and, with write access, increments it. Without the access it only asks for the page.
+func (w *simulation) use(n id.Node, p coherence.Page, need coherence.Access) bool {
+	o, b := w.objects[n], make([]byte, 8)
+	if o.party.Access(p) < need {
+		o.want(p, need, func(bool) {})
+		return false
+	}
+	_, err := o.file.ReadAt(b, int64(p)*pageSize)
+	if got := binary.NativeEndian.Uint64(b); err != nil || got != w.counters[p] {
+		w.t.Fatalf("node %d reads %d in page %d, want %d: %v", n, got, p, w.counters[p], err)
+	}
+	if need == coherence.Write {
+		w.counters[p]++
+		_, err = o.file.WriteAt(binary.NativeEndian.AppendUint64(nil, w.counters[p]), int64(p)*pageSize)
+		testkit.Must(w.t, err)
+	}
+	return true
+}
+
+// No page is stale or lost, whichever messages are in flight when any daemons restart.
+func TestResync(t *testing.T) {
+	w, chance := &simulation{t: t, shelf: serviceOf(t).shelf}, rand.New(rand.NewPCG(1, 2))
+	for n := id.Node(1); n <= simNodes; n++ {
+		o, err := w.newService(n).open(Key{1, "sim"}, File{File: memoryFile(t, "", string(make([]byte, simPages*pageSize)))})
+		testkit.Must(t, err)
+		w.objects[n] = o
+	}
+	w.objects[1].direct(nil)
+	w.objects[1].registered = true
+	w.deliverAll()
+	for round := range 500 {
+		for range 200 {
+			n, member, p := id.Node(1+chance.IntN(3)), id.Node(2+chance.IntN(2)), coherence.Page(chance.IntN(simPages))
+			switch step := chance.IntN(100); {
+			case step < 1+round%5:
+				w.restart(n)
+			case step < 10:
+				w.objects[member].member.Evict(p)
+			case step < 50:
+				w.use(n, p, coherence.Read+coherence.Access(step%2))
+			case step < 75:
+				w.deliver(1, member)
+			default:
+				w.deliver(member, 1)
+			}
+		}
+		w.deliverAll()
+		for p := range coherence.Page(simPages) {
+			n := id.Node(1 + chance.IntN(simNodes))
+			w.use(n, p, coherence.Write)
+			if w.deliverAll(); !w.use(n, p, coherence.Write) || len(w.objects[n].waiting) > 0 {
+				t.Fatalf("round %d: node %d does not get page %d", round, n, p)
+			}
+		}
+	}
+}
+
+// A child's userfaultfd is served once after a restart. If it was not saved, the object is given up.
+func TestForkIsReplayed(t *testing.T) {
+	l, err := openEventLog(filepath.Join(t.TempDir(), "event"))
+	testkit.Must(t, err)
+	child := memoryFile(t, "child", "")
+	event, err := binary.Append(nil, binary.NativeEndian,
+		sys.UserfaultMessage{Event: sys.EventFork, Args: [3]uint64{uint64(child.Fd())}})
+	testkit.Must(t, err)
+	r := &remains{mappings: serviceOf(t).newObject(1, Key{})}
+	parent, _ := r.mappings.add(memoryFile(t, "parent", ""), layout{}) // epoll refuses a regular file
+	_, err = parent.file.WriteAt(event, 0)
+	testkit.Must(t, err)
+	sys.StoreKept(l.mem[offMapping:], int64(parent.inode))
+	l.readInHelper(int(parent.uffd))
+	testkit.Must(t, child.Close())
+	for range 2 {
+		if l.replay(heritage{1: r}, l.parked); len(r.mappings.mappings) != 2 || r.damage != nil {
+			t.Fatalf("%d mappings, want 2: %v", len(r.mappings.mappings), r.damage)
+		}
+	}
+	l.done()
+	copy(l.mem[offEvent:], event)
+	if l.replay(heritage{1: r}, l.parked); r.damage == nil {
+		t.Error("the object continues without the child's userfaultfd")
+	}
+}
+
+func TestMappingShares(t *testing.T) {
+	var files unix.Rlimit
+	testkit.Must(t, unix.Getrlimit(unix.RLIMIT_NOFILE, &files))
+	testkit.Must(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 1024, Max: files.Max}))
+	defer func() { testkit.Must(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &files)) }()
+	o := serviceOf(t).newObject(1, Key{})
+	testkit.CheckShares(t, func(uid uint32) func() {
+		if !o.s.hasRoom(uid) {
+			return nil
+		}
+		m, _ := o.add(memoryFile(t, "", ""), layout{User: uid}) // epoll refuses a regular file
+		return m.close
+	})
+}

@@ -1,0 +1,38 @@
+package survival_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"ssi/internal/id"
+	"ssi/test/harness"
+)
+
+// TestIODPages counts in a segment and a /dev/shm file from three nodes while iod is killed on each. Every node also
+// has pages that only it has written. sem_post(3) serves as an atomic increment, and children do every fourth.
+func TestIODPages(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3, "sysv.py")
+	c.Script(2, "truncate -s 8M /dev/shm/counters")
+	attach := `import mmap
+libc.shmat.restype, M = ctypes.c_long, 2 << 20
+file = mmap.mmap(os.open("/dev/shm/counters", os.O_RDWR), 0)
+bases = call("shmat", ` + c.Script(1, "ipcmk -M 8M | tr -dc 0-9") + `, 0, 0), ctypes.addressof(ctypes.c_char.from_buffer(file))
+counters = [base + page * 4096 for base in bases for page in (0, 2, 4, 6)]
+`
+	nodes := []id.Node{1, 2, 3}
+	for _, n := range nodes {
+		c.StartJob(n, "count", ipcScript(attach+`for base in bases: ctypes.memset(base + %d * M, %[1]d, M)
+def step(n):
+    def count(): [call("sem_post", at) for at in counters]
+    assert (count() if n %% 4 else Child(count).result()) is None
+    time.sleep(0.001)`+repeatStep, n)+" count || echo failed")
+	}
+	steps := killUnderLoad(c, nodes, []string{"count"}, slices.Repeat([]id.Node{3, 1, 2}, harness.Rounds(2, 8))...)
+	c.KillDaemon(3, "iod") // while it returns its pages
+	c.ExpectEqual("the counters, and whether the other pages are intact",
+		c.Script(3, ipcScript(attach+`print({ctypes.c_int.from_address(at).value for at in counters},
+    {ctypes.string_at(base + n * M, M) == bytes([n]) * M for base in bases for n in (1, 2, 3)})`)),
+		fmt.Sprintf("{%d} {True}", steps))
+}
