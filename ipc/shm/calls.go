@@ -153,9 +153,15 @@ func (s *Service) detach(ctx context.Context, c *gate.Call) {
 	at := c.Args[0]
 	o := s.pages.First(prefix, func(o *dsm.Object) bool { return len(attachment(o.In(c.TID), at)) > 0 })
 	if o == nil {
+		if s.detaches.interrupted(c.TID, at) {
+			c.Answer(0, 0)
+			s.detaches.end(c.TID, at)
+		}
 		return
 	}
 	defer o.Close()
+	s.detaches.begin(c.TID, at)
+	defer s.detaches.end(c.TID, at)
 	s.pages.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
 		parts := attachment(o.In(p.PID), at)
 		if len(parts) == 0 { // another thread was faster

@@ -20,6 +20,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/dsm"
@@ -46,9 +47,10 @@ const (
 
 // Service is both sides: that of this node's callers, and that of the home.
 type Service struct {
-	host   *iod.Host
-	pages  *dsm.Service
-	opened chan struct{} // for Run
+	host     *iod.Host
+	pages    *dsm.Service
+	opened   chan struct{} // for Run
+	detaches detaches
 
 	mu       sync.Mutex
 	segments map[int32]*segment
@@ -91,6 +93,7 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 		g.object, s.segments[g.identifier] = o, g
 		_ = g.hold(s.pages)
 	}
+	s.detaches.open(keeper.RunDir + "/shmdt.")
 	pages.Recognize(s.recognize)
 	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
 	h.Calls.Handle(call.Shmat32, s.attach32)

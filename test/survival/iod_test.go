@@ -17,12 +17,15 @@ func ipcScript(format string, args ...any) string {
 		fmt.Sprintf(format, args...) + "'"
 }
 
+const signalIOD = `def iod(how, node=2):
+    subprocess.run(["onnode", str(node), "localview", "pkill", "-" + how, "-P", "1", "-xf", "ssi iod"], check=True)
+`
+
 // TestIODUndo checks that a semaphore taken with SEM_UNDO is held exactly as long as its remote holder lives.
 func TestIODUndo(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "sysv.py")
-	c.Expect(nil, ipcScript(`s = there(2, "call(\"semget\", 0, 4, 0o666)")
-def iod(how): subprocess.run(["onnode", "2", "sh", "-c", f"localview pkill -{how} -P 1 -xf ssi.iod"], check=True)
+	c.Expect(nil, ipcScript(signalIOD+`s = there(2, "call(\"semget\", 0, 4, 0o666)")
 def end(child): os.kill(child.pid, 9), child.result()
 semop(s, *[(n, 1, 0) for n in range(4)]), semop(s, (3, -1, UNDO))
 holders = [Child(lambda: (os.setuid(79), semop(s, (n, -1, UNDO)), signal.pause())) for n in range(3)]
@@ -34,6 +37,24 @@ end(holders[1]), print(values(s, 4))
 call("semctl", s, 2, SETVAL, 5), end(holders[2]), semop(s, (3, 1, UNDO)), print(values(s, 4))
 open("/run/set", "w").write(str(s))`)+"\n"+ipcScript(`print(values(int(open("/run/set").read()), 4))`),
 		`^\[('python3',? ?){3}\]\n(\(0, 0, 0, 0\)\n){2}\(1, 0, 0, 0\)\n\(1, 1, 0, 0\)\n(\(1, 1, 5, 1\)\n){2}$`)
+}
+
+// TestIODHelpers checks that a killed helper causes an error, and that none is left of callers that exit
+// while iod is down.
+func TestIODHelpers(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	c.Expect(nil, ipcScript(signalIOD+`s = there(2, "call(\"semget\", 0, 1, 0o600)")
+def helpers(tool): return subprocess.getoutput(f"onnode 2 localview {tool} -xf ssi-sysv")
+def block(count):
+    all = [Child(lambda: semop(s, (0, -1, 0))) for _ in range(count)]
+    until(lambda: call("semctl", s, 0, GETNCNT) == count)
+    return all
+waiter, = block(1)
+helpers("pkill -KILL"), print(waiter.result())
+waiters = block(20)
+iod("STOP"), [(os.kill(w.pid, 9), w.result()) for w in waiters], iod("KILL")
+until(lambda: helpers("pgrep -c") == "0"), print(semop(s, (0, 1, 0)), values(s, 1))`), `^EIO\n0 \(1,\)\n$`)
 }
 
 // repeatStep follows a script that defines step(n). It calls step until /run/enough exists, and prints the count.

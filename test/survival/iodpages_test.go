@@ -36,3 +36,15 @@ def step(n):
     {ctypes.string_at(base + n * M, M) == bytes([n]) * M for base in bases for n in (1, 2, 3)})`)),
 		fmt.Sprintf("{%d} {True}", steps))
 }
+
+// TestIODDetach kills iod when shmdt(2) has removed the mapping and waits for the segment's home node.
+func TestIODDetach(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	c.Expect(nil, ipcScript(signalIOD+`libc.shmat.restype = ctypes.c_long
+at = call("shmat", there(2, "call(\"shmget\", 0, 4096, 0o600)"), 0, 0)
+ctypes.memset(at, 7, 1), iod("STOP")
+child = Child(lambda: (call("shmdt", at), call("shmdt", at)))
+until(lambda: f"{at:x}-" not in open(f"/proc/{child.pid}/maps").read())
+iod("KILL", 1), iod("CONT"), print(child.result(), ctypes.string_at(at, 1)[0])`), `^\(0, 'EINVAL'\) 7\n$`)
+}
