@@ -82,7 +82,8 @@ func (l *eventLog) readInHelper(uffd int) bool {
 	sys.StoreKept(l.mem[offLock:], l.lock)
 	_ = sys.Deputize(sys.Identity{Self: true}, []sys.Call{
 		{Nr: unix.SYS_READ, Args: [6]uint64{uint64(uffd), base + offEvent, offControl - offEvent}},
-		{Nr: unix.SYS_PREAD64, Args: [6]uint64{uint64(l.file.Fd()), base + offControl + unix.SizeofCmsghdr, 4, offChild}},
+		{Nr: unix.SYS_PREAD64,
+			Args: [6]uint64{uint64(l.file.Fd()), base + offControl + unix.SizeofCmsghdr, 4, offChild}},
 		{Nr: unix.SYS_SENDMSG, Args: [6]uint64{uint64(l.sender.Fd()), base + offHeader, unix.MSG_DONTWAIT},
 			Kept: l.mem[offSent:]},
 	})

@@ -18,8 +18,8 @@ import (
 // read only the first page.
 const (
 	pageSize = 4096
-	// Offsets in an outcome: the call's number, a result that shows that the helper has started, the call's result, and
-	// what mq_receive(3) has written.
+	// Offsets in an outcome: the call's number, a result that shows that the helper has started, the call's result,
+	// and what mq_receive(3) has written.
 	offCall, offStarted, offResult, offPriority, offMessage = 0, 8, 16, 24, 32
 	// helperTime limits the wait for the helper of a killed daemon.
 	helperTime = 5 * time.Second

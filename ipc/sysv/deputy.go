@@ -182,7 +182,8 @@ func (d *deputy) become(who sys.Identity) error {
 	put, permitted, gid := d.arguments(), sys.PermittedCaps(), uint64(who.EGID)
 	capset := func(effective uint64) sys.Order {
 		return order(unix.SYS_CAPSET, put([]uint32{unix.LINUX_CAPABILITY_VERSION_3, 0}),
-			put([]uint32{uint32(effective), uint32(permitted), 0, uint32(effective >> 32), uint32(permitted >> 32), 0}))
+			put([]uint32{uint32(effective), uint32(permitted), 0,
+				uint32(effective >> 32), uint32(permitted >> 32), 0}))
 	}
 	d.who = nil
 	if err := d.execute(capset(permitted), order(unix.SYS_SETGROUPS, uint64(len(who.Groups)), put(who.Groups)),

@@ -22,8 +22,8 @@ const (
 	keptTime = 2 * time.Minute
 	// A slot is a callKey, of which the node is in the highest byte, and the value of the call.
 	slotSize, nodeShift = 16, 56
-	// Each slot has messageRoom bytes in the sparse file of messages: a header with the callKey and the length, and what
-	// msgrcv(2) has returned. The slot itself keeps EIO, because older versions do not read that file.
+	// Each slot has messageRoom bytes in the sparse file of messages: a header with the callKey and the length, and
+	// what msgrcv(2) has returned. The slot itself keeps EIO, because older versions do not read that file.
 	messageRoom, headerSize = 2 * maxMessage, 16
 )
 

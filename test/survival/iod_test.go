@@ -12,9 +12,8 @@ import (
 )
 
 // ipcScript returns a command that runs Python with the functions of sysv.py.
-func ipcScript(format string, args ...any) string {
-	return `/usr/bin/python3 -BSc 'import sys; sys.path[:0] = ["/srv"]; from sysv import *` + "\n" +
-		fmt.Sprintf(format, args...) + "'"
+func ipcScript(script string) string {
+	return `/usr/bin/python3 -BSc 'import sys; sys.path[:0] = ["/srv"]; from sysv import *` + "\n" + script + "'"
 }
 
 const signalIOD = `def iod(how, node=2):
@@ -63,7 +62,7 @@ n = 0
 while not os.path.exists("/run/enough"):
     n += 1
     step(n)
-    if n %% 20 == 0: open("/run/progress." + sys.argv[1], "w").close()
+    if n % 9 == 0: open("/run/progress." + sys.argv[1], "w").close()
 print(n)`
 
 // killUnderLoad kills iod on each victim in turn, whenever all jobs on all nodes have made progress with repeatStep.
@@ -113,7 +112,7 @@ for child in calls: in_call(child.pid, 65, 69, 70, 220, 243)
 semop(s, (2, 1, 0)), print(*[child.result() for child in calls], values(s, 1))`))
 	c.Script(2, ipcScript(objects+`semop(s, (2, -1, 0))`))
 	steps := map[string]string{
-		"sem": `(semop(s, (1, 1, n %% 2 * UNDO)), semop(s, (1, -1, n %% 2 * UNDO | NOWAIT), (1, 0, NOWAIT)))) == (0, 0)`,
+		"sem": `(semop(s, (1, 1, n % 2 * UNDO)), semop(s, (1, -1, n % 2 * UNDO | NOWAIT), (1, 0, NOWAIT)))) == (0, 0)`,
 		"msg": `(send(q, 1, text), receive(q, kind=1, flags=NOWAIT))) == (0, (1, text))`,
 		"mq":  `(call("mq_send", busy, text, len(text), 0), take(busy))) == (0, text)`,
 	}

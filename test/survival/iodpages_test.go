@@ -23,11 +23,12 @@ counters = [base + page * 4096 for base in bases for page in (0, 2, 4, 6)]
 `
 	nodes := []id.Node{1, 2, 3}
 	for _, n := range nodes {
-		c.StartJob(n, "count", ipcScript(attach+`for base in bases: ctypes.memset(base + %d * M, %[1]d, M)
+		c.StartJob(n, "count", ipcScript(attach+"node = "+n.String()+`
+for base in bases: ctypes.memset(base + node * M, node, M)
 def step(n):
     def count(): [call("sem_post", at) for at in counters]
-    assert (count() if n %% 4 else Child(count).result()) is None
-    time.sleep(0.001)`+repeatStep, n)+" count || echo failed")
+    assert (count() if n % 4 else Child(count).result()) is None
+    time.sleep(0.001)`+repeatStep)+" count || echo failed")
 	}
 	steps := killUnderLoad(c, nodes, []string{"count"}, slices.Repeat([]id.Node{3, 1, 2}, harness.Rounds(2, 8))...)
 	c.KillDaemon(3, "iod") // while it returns its pages
