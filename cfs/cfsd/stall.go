@@ -15,8 +15,8 @@ const (
 	diskPoll = time.Second
 	// stallTime is how long a disk may complete no request before the daemon stops waiting for its server.
 	stallTime = 10 * time.Second
-	// deviceDir is mounts.DeviceDir, which has a link to the device of each served disk.
-	deviceDir = "/run/ssi/disks"
+	// DeviceDir has a link to the device of each served disk.
+	DeviceDir = "/run/ssi/disks"
 )
 
 // diskCounters is a sample of a block device's statistics; see Documentation/block/stat.rst.
@@ -38,7 +38,7 @@ func parseCounters(text string) diskCounters {
 func readCounters(m Mount) diskCounters {
 	number := m.Dev
 	var st unix.Stat_t
-	if unix.Stat(filepath.Join(deviceDir, m.Name()), &st) == nil { // Btrfs has an anonymous Dev
+	if unix.Stat(filepath.Join(DeviceDir, m.Name()), &st) == nil { // Btrfs has an anonymous Dev
 		number = fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
 	}
 	text, _ := os.ReadFile("/sys/dev/block/" + number + "/stat") // without statistics, the disk looks idle
@@ -64,7 +64,7 @@ func (s *stallMeter) check(now diskCounters, probing bool) (idle bool) {
 
 // probeDisk reads one block of a disk, bypassing the cache. An error is also an answer.
 func probeDisk(m Mount) {
-	fd, err := unix.Open(filepath.Join(deviceDir, m.Name()), unix.O_RDONLY|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+	fd, err := unix.Open(filepath.Join(DeviceDir, m.Name()), unix.O_RDONLY|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return
 	}

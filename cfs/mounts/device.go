@@ -19,7 +19,7 @@ import (
 
 // DeviceDir holds a link to the block device of each file system that this node serves by CFS. grub-probe(8) treats a
 // mount's source as a device path, so it finds the device when run in this directory.
-const DeviceDir = "/run/ssi/disks"
+const DeviceDir = cfsd.DeviceDir
 
 // LinkDevice creates the link in DeviceDir for a mount source.
 func LinkDevice(source, device string) error {
