@@ -22,6 +22,6 @@
 // Each peer is limited to streamsPerPeer bulk streams and callsPerConn calls. Host.Call fails once this node has
 // been out of the cluster for fencedTime.
 //
-// iod must never install the seccomp filter, or execute a program (the child would briefly hold iod's descriptors).
+// iod must never install the seccomp filter, or execute a program from a thread that has its descriptors.
 // It must never access a file or page that it serves from a goroutine that is needed to serve it.
 package iod
