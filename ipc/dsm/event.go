@@ -62,35 +62,33 @@ func (l *eventLog) lockByte(at int64) error {
 	return unix.FcntlFlock(l.file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: at, Len: 1})
 }
 
-// read reads the next message of a mapping, if there is one. done must follow.
-func (l *eventLog) read(m *mapping) (e sys.UserfaultMessage, ok bool) {
+// read reads the next message of a mapping, if there is one. done must follow. If no helper can be started, an event
+// stays in the kernel and its process waits.
+func (l *eventLog) read(m *mapping) (e sys.UserfaultMessage, err error) {
 	sys.StoreKept(l.mem[offMapping:], int64(m.inode))
-	if m.uffd.State() == nil || !l.readInHelper(int(m.uffd)) { // no event is pending, and a lost fault is repeated
+	if m.uffd.State() != nil {
+		err = l.readInHelper(int(m.uffd))
+	} else { // no event is pending, and a lost fault is repeated
 		_, _ = unix.Read(int(m.uffd), l.mem[offEvent:offControl])
 	}
-	e = l.event()
-	return e, e.Event != 0
+	return l.event(), err
 }
 
-// readInHelper reports whether it has read a message. For any but a fork, the helper sends an arbitrary descriptor
+// readInHelper reads a message, if there is one. For any but a fork, the helper sends an arbitrary descriptor
 // or fails to send.
-func (l *eventLog) readInHelper(uffd int) bool {
+func (l *eventLog) readInHelper(uffd int) error {
 	base := uint64(reflect.ValueOf(l.mem).Pointer())
 	size := copy(l.mem[offControl:], unix.UnixRights(0))
 	_, _ = binary.Encode(l.mem[offHeader:], binary.NativeEndian, [7]uint64{4: base + offControl, uint64(size)})
 	sys.StoreKept(l.mem[offSent:], sys.NotMade)
 	sys.StoreKept(l.mem[offLock:], l.lock)
-	_ = sys.Deputize(sys.Identity{Self: true}, []sys.Call{
+	return sys.Deputize(sys.Identity{Self: true}, []sys.Call{
 		{Nr: unix.SYS_READ, Args: [6]uint64{uint64(uffd), base + offEvent, offControl - offEvent}},
 		{Nr: unix.SYS_PREAD64,
 			Args: [6]uint64{uint64(l.file.Fd()), base + offControl + unix.SizeofCmsghdr, 4, offChild}},
 		{Nr: unix.SYS_SENDMSG, Args: [6]uint64{uint64(l.sender.Fd()), base + offHeader, unix.MSG_DONTWAIT},
 			Kept: l.mem[offSent:]},
 	})
-	if l.mem[offEvent] == 0 {
-		l.done()
-	}
-	return l.mem[offEvent] != 0
 }
 
 func (l *eventLog) event() (e sys.UserfaultMessage) {

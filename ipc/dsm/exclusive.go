@@ -76,7 +76,7 @@ func (s *Service) guardRecovered() {
 			release()
 		}
 		s.mu.Lock()
-		if len(o.visits) > 0 {
+		if len(o.visits) > 0 && !o.registered {
 			o.begin()
 		}
 		o.release()

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
 )
@@ -87,8 +88,16 @@ func (s *Service) read(fd int) *fault {
 		return nil
 	}
 	defer s.events.done()
-	e, ok := s.events.read(m)
-	if !ok { // a signal has ended the wait
+	e, err := s.events.read(m)
+	if e.Event == 0 { // without an error, a signal has ended the wait
+		if err != nil {
+			s.noHelper.Do(func() {
+				s.h.Log.Warn("cannot start a helper process; fork and munmap wait for it", "op", "dsm", "err", err)
+			})
+			s.unlock()
+			_ = retry.Pause(s.ctx, time.Millisecond) // epoll reports the descriptor again
+			s.mu.Lock()
+		}
 		return nil
 	}
 	if e.Event != sys.EventFault {

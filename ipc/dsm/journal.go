@@ -56,6 +56,15 @@ func (j journal) stamp(at int64) stamp {
 	return stamp{binary.NativeEndian.Uint64(b[:]), binary.NativeEndian.Uint64(b[8:])}
 }
 
+// setShrink records a truncation that members may have begun; zeros mean none. It takes the unused stamp of node 0, so
+// it cannot fail once a visit has been recorded.
+func (j journal) setShrink(from, to uint64) error { return j.setStamp(nodeStampAt(0), stamp{from, to}) }
+
+func (j journal) shrink() (from, to uint64) {
+	s := j.stamp(nodeStampAt(0))
+	return s.token, s.grants
+}
+
 // save stores a copy of a page, of which data is the start.
 func (j journal) save(p coherence.Page, data []byte) error {
 	if len(data) < pageSize {

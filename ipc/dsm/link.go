@@ -105,7 +105,8 @@ func (l *link) run() {
 }
 
 // mustWait reports whether the link has to outlast a failure to connect. A member that is only silent may still read
-// its copies of this node's pages, so they cannot be given to a writer.
+// its copies of this node's pages, so they cannot be given to a writer. A silent home will need the pages of which
+// this node has the only copy.
 func (l *link) mustWait(err error) bool {
 	if l.ctx.Err() != nil || errors.Is(err, iod.ErrAbsent) ||
 		!slices.Contains([]errno.Kind{errno.Unavailable, errno.Timeout, errno.Unknown}, errno.KindOf(err)) {
@@ -119,7 +120,7 @@ func (l *link) mustWait(err error) bool {
 	l.s.mu.Lock()
 	defer l.s.unlock()
 	for _, o := range l.s.objects {
-		if o.home != nil && slices.Contains(o.home.Members(), l.node) {
+		if o.Key.Home == l.node && o.stay.resumable || o.home != nil && slices.Contains(o.home.Members(), l.node) {
 			return true
 		}
 	}

@@ -136,9 +136,15 @@ func (o memory) Truncate(size uint64) {
 			maps.DeleteFunc(v.loans, func(p coherence.Page, _ uint64) bool { return p >= coherence.Pages(size) })
 		}
 	}
+	if size < o.size && !o.atHome() { // else a restart could return the removed pages as zeros
+		_ = o.marks.Truncate(int64(coherence.Pages(size))) // repeated and checked below
+	}
 	err := unix.Ftruncate(o.fd, int64(size))
 	if o.size = size; o.marks != nil && err == nil {
 		err = o.marks.Truncate(int64(coherence.Pages(size)))
+	}
+	if from, _ := o.journal.shrink(); from != 0 {
+		_ = o.journal.setShrink(0, 0) // it has succeeded before
 	}
 	if err != nil {
 		o.s.h.Log.Error("cannot resize shared memory", "op", "dsm", "object", o.Key.Name, "size", size, "err", err)

@@ -308,24 +308,36 @@ func (o *Object) begin() {
 		err := o.registerAll()
 		o.s.mu.Lock()
 		defer o.s.unlock()
-		if o.s.ctx.Err() != nil {
-			return
+		if o.s.ctx.Err() == nil {
+			o.endRegistration(err)
 		}
-		answer := coherence.Message{Kind: refused, N: uint64(unix.EBUSY)}
-		if err != nil {
-			o.s.h.Log.Warn("memory cannot be shared with other nodes", "op", "dsm", "object", o.Key.Name, "err", err)
-		}
-		o.registering, o.registered, o.unregistered, o.used = false, err == nil, err, time.Now()
-		for _, n := range o.joins {
-			if o.registered {
-				o.admit(n)
-			} else {
-				o.send(n, answer)
-			}
-		}
-		o.joins = nil
-		o.announce()
 	})
+}
+
+// endRegistration answers the nodes that have waited for registerAll.
+func (o *Object) endRegistration(err error) {
+	answer := coherence.Message{Kind: refused, N: uint64(unix.EBUSY)}
+	if err != nil {
+		o.s.h.Log.Warn("memory cannot be shared with other nodes", "op", "dsm", "object", o.Key.Name, "err", err)
+	}
+	o.registering, o.registered, o.unregistered, o.used = false, err == nil, err, time.Now()
+	for _, n := range o.joins {
+		if o.registered {
+			o.admit(n)
+		} else {
+			o.send(n, answer)
+		}
+	}
+	o.joins = nil
+	for n, v := range o.visits {
+		if v.waiting && o.registered {
+			o.resumeVisit(n)
+		} else if v.waiting {
+			o.expel(n)
+			o.send(n, coherence.Message{Kind: unknownVisit, N: v.token})
+		}
+	}
+	o.announce()
 }
 
 // direct gives a native object a directory.

@@ -2,12 +2,14 @@ package dsm
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -235,6 +237,12 @@ func (o *Object) resume(marked []coherence.Page) {
 		}
 		return
 	}
+	from, to := o.journal.shrink()
+	shrinking := from != 0 && from == o.length()
+	if from != 0 && !shrinking { // the file has been cut, but perhaps not its marks
+		memory{o}.Truncate(o.length())
+		marked = slices.DeleteFunc(marked, func(p coherence.Page) bool { return p >= coherence.Pages(o.size) })
+	}
 	for _, p := range marked {
 		o.punch(int64(p)*pageSize, pageSize)
 	}
@@ -247,26 +255,37 @@ func (o *Object) resume(marked []coherence.Page) {
 			"op", "dsm",
 			"object", o.Key.Name, "pages", len(lost))
 	}
-	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 {
+	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 || shrinking {
 		o.direct(lost)
 		o.doubt()
 	}
+	if shrinking { // it ends when all members have returned their pages
+		o.resizes = append(o.resizes, new(bool))
+		o.home.Resize(to, false)
+	}
+}
+
+// linkInherited starts to resynchronize the visits of the previous iod. It releases s.mu until the membership is
+// known, because every node seems dead before that.
+func (s *Service) linkInherited(ctx context.Context) error {
+	for len(s.inherited) > 0 {
+		_, changed := s.h.Members()
+		if _, known := s.h.Session(0); known {
+			for n := range s.inherited {
+				s.link(n)
+			}
+		} else if err := s.wait(ctx, changed); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // settle waits until the other nodes know that this life is a new one, if they may read copies of the last one's.
 func (s *Service) settle() {
 	defer close(s.settled)
 	s.mu.Lock()
-	for len(s.inherited) > 0 && s.ctx.Err() == nil {
-		_, changed := s.h.Members()
-		if _, known := s.h.Session(0); !known { // every node would seem dead
-			_ = s.wait(s.ctx, changed) // the loop checks the context
-			continue
-		}
-		for n := range s.inherited {
-			s.link(n)
-		}
-	}
+	_ = s.linkInherited(s.ctx) // fails only if the service ends
 	var links []*link
 	if len(s.all) > 0 {
 		for _, n := range s.h.Others() {

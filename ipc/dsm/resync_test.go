@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/iod"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
@@ -89,9 +90,8 @@ func (w *simulation) use(n id.Node, p coherence.Page, need coherence.Access) boo
 	return true
 }
 
-// No page is stale or lost, whichever messages are in flight when any daemons restart.
-func TestResync(t *testing.T) {
-	w, chance := &simulation{t: t, shelf: serviceOf(t).shelf}, rand.New(rand.NewPCG(1, 2))
+func newSimulation(t *testing.T) *simulation {
+	w := &simulation{t: t, shelf: serviceOf(t).shelf}
 	for n := id.Node(1); n <= simNodes; n++ {
 		o, err := w.newService(n).open(Key{1, "sim"}, File{File: memoryFile(t, "", string(make([]byte, simPages*pageSize)))})
 		testkit.Must(t, err)
@@ -100,6 +100,75 @@ func TestResync(t *testing.T) {
 	w.objects[1].direct(nil)
 	w.objects[1].registered = true
 	w.deliverAll()
+	return w
+}
+
+// A restarted home takes pages back at once, but lends none until its processes are registered.
+func TestResyncAwaitsRegistration(t *testing.T) {
+	for _, failure := range []error{nil, unix.EPERM} {
+		w := newSimulation(t)
+		w.use(2, 0, coherence.Write)
+		w.deliverAll()
+		w.use(2, 0, coherence.Write)
+		w.restart(1)
+		w.use(2, 0, coherence.Read)
+		if w.deliverAll(); w.use(2, 0, coherence.Read) || !w.use(1, 0, coherence.Write) {
+			t.Fatal("the page does not stay at home until the registration ends")
+		}
+		w.objects[1].endRegistration(failure)
+		w.deliverAll()
+		if lost := w.objects[2].failed != nil; lost != (failure != nil) || !lost && !w.use(2, 0, coherence.Read) {
+			t.Errorf("registration: %v; member: %v", failure, w.objects[2].failed)
+		}
+	}
+}
+
+// A restarted home completes a truncation that it has announced, and does so only once.
+func TestResyncCompletesShrink(t *testing.T) {
+	for _, first := range []id.Node{2, 3} {
+		w := newSimulation(t)
+		restart := func(want int64) {
+			w.restart(1)
+			w.objects[1].endRegistration(nil)
+			w.deliverAll()
+			for n, o := range w.objects[1:] {
+				if o.Size() != want || o.State().Lost {
+					t.Fatalf("node %d has %d bytes, want %d: %+v", n+1, o.Size(), want, o.State())
+				}
+			}
+		}
+		w.use(2, 0, coherence.Write)
+		w.use(2, 1, coherence.Write)
+		w.deliverAll()
+		w.objects[1].home.Resize(100, false)
+		for w.deliver(1, first) {
+		}
+		restart(100)
+		w.objects[1].home.Resize(simPages*pageSize, false)
+		restart(simPages * pageSize)
+	}
+}
+
+func TestMemberWaitsForSilentHome(t *testing.T) {
+	s := newSimulation(t).objects[2].s
+	close(s.settled)
+	if err := errno.New(errno.Unavailable, "", 1, "silent"); !s.links[1].mustWait(err) || s.links[3].mustWait(err) {
+		t.Error("a member must wait for its home, and for no other node")
+	}
+}
+
+func TestJoinAwaitsMembership(t *testing.T) {
+	s := newSimulation(t).objects[2].s
+	delete(s.links, 1)
+	s.inherited[1] = true
+	if _, err := s.Join(s.ctx, Key{1, "other"}); err == nil || s.links[1] != nil {
+		t.Errorf("a link was made while every node seems dead: %v", err)
+	}
+}
+
+// No page is stale or lost, whichever messages are in flight when any daemons restart.
+func TestResync(t *testing.T) {
+	w, chance := newSimulation(t), rand.New(rand.NewPCG(1, 2))
 	for round := range 500 {
 		for range 200 {
 			n, member, p := id.Node(1+chance.IntN(3)), id.Node(2+chance.IntN(2)), coherence.Page(chance.IntN(simPages))
@@ -108,6 +177,8 @@ func TestResync(t *testing.T) {
 				w.restart(n)
 			case step < 10:
 				w.objects[member].member.Evict(p)
+			case step < 15:
+				w.objects[1].endRegistration(nil)
 			case step < 50:
 				w.use(n, p, coherence.Read+coherence.Access(step%2))
 			case step < 75:
@@ -116,6 +187,7 @@ func TestResync(t *testing.T) {
 				w.deliver(member, 1)
 			}
 		}
+		w.objects[1].endRegistration(nil)
 		w.deliverAll()
 		for p := range coherence.Page(simPages) {
 			n := id.Node(1 + chance.IntN(simNodes))
@@ -140,7 +212,7 @@ func TestForkIsReplayed(t *testing.T) {
 	_, err = parent.file.WriteAt(event, 0)
 	testkit.Must(t, err)
 	sys.StoreKept(l.mem[offMapping:], int64(parent.inode))
-	l.readInHelper(int(parent.uffd))
+	testkit.Must(t, l.readInHelper(int(parent.uffd)))
 	testkit.Must(t, child.Close())
 	for range 2 {
 		if l.replay(heritage{1: r}, l.parked); len(r.mappings.mappings) != 2 || r.damage != nil {

@@ -70,6 +70,7 @@ type Service struct {
 	futexes     *futex.Watcher
 	guard       mapguard.Guard
 	unguarded   sync.Once     // reports that the guard does not work
+	noHelper    sync.Once     // reports that events cannot be read
 	made        chan struct{} // for sweep
 
 	mu         sync.Mutex
@@ -201,8 +202,10 @@ func (s *Service) join(ctx context.Context, key Key, done func(*Object) bool) (o
 	}
 	s.mu.Lock()
 	defer s.unlock()
-	s.link(key.Home) // first resynchronizes the inherited objects
-	for range 3 {    // the request may have been for an earlier life of its role
+	if err := s.linkInherited(ctx); err != nil {
+		return nil, fmt.Errorf("join %s: %w", key, err)
+	}
+	for range 3 { // the request may have been for an earlier life of its role
 		if o, err = s.open(key, File{File: f}); err != nil {
 			return nil, err
 		}

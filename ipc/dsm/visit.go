@@ -18,6 +18,7 @@ type visit struct {
 	loans     map[coherence.Page]uint64 // the pages that it may write, with the numbers of their grants
 	suspended bool                      // messages to it are dropped
 	received  uint64                    // the number of grants that it has reported since
+	waiting   bool                      // it has returned its pages, and waits for registerAll
 }
 
 func newVisit(token uint64) *visit {
@@ -34,7 +35,7 @@ func (s *Service) receiveAtHome(o *Object, from id.Node, name string, m coherenc
 	case m.Kind == acknowledge:
 		s.link(from).send("", coherence.Message{Kind: acknowledgement})
 	case m.Kind == resuming && known && len(m.Data) == 8:
-		v.suspended, v.received = true, binary.BigEndian.Uint64(m.Data)
+		v.suspended, v.waiting, v.received = true, false, binary.BigEndian.Uint64(m.Data)
 	case m.Kind == resuming:
 		s.link(from).send(name, coherence.Message{Kind: unknownVisit, N: m.N})
 	case m.Kind == returned && known:
@@ -92,6 +93,8 @@ func (o *Object) sendFromHome(to id.Node, m coherence.Message) {
 		o.drop(p)
 	} else if m.Kind == coherence.Joined && v != nil {
 		m.Access = resumable
+	} else if m.Kind == coherence.Size && m.N < o.size {
+		o.complain(o.journal.setShrink(o.size, m.N))
 	}
 	if v == nil || !v.suspended {
 		send(to, m)
@@ -107,11 +110,12 @@ func (o *Object) recordLoan(v *visit, p coherence.Page, data []byte) bool {
 
 func (o *Object) suspendVisit(n id.Node) {
 	v := o.visits[n]
-	v.suspended = true
+	v.suspended, v.waiting = true, false
 	o.send(n, coherence.Message{Kind: stillVisiting, N: v.token})
 }
 
-// resumeVisit lets a member start afresh when it has returned all its pages.
+// resumeVisit lets a member start afresh when it has returned all its pages. It stays suspended until the processes
+// here are registered, because services may have mapped the object while no iod guarded it.
 func (o *Object) resumeVisit(n id.Node) {
 	v := o.visits[n]
 	for len(v.loans) > 0 { // a page that comes back may be granted to one of the member's old requests
@@ -127,8 +131,11 @@ func (o *Object) resumeVisit(n id.Node) {
 		}
 	}
 	o.remove(n)
-	v.suspended, v.grants = false, v.received
+	v.suspended, v.waiting, v.grants = !o.registered, !o.registered, v.received
 	o.home.Receive(n, coherence.Message{Kind: coherence.Join})
+	if v.waiting {
+		o.begin()
+	}
 }
 
 // recoverVisits reads the visits of the previous iod. Of the pages that are away, it returns those that none has.

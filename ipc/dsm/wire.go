@@ -25,7 +25,7 @@ const (
 	notVisiting coherence.Kind = 27 // answers stillVisiting
 	// From the home, with the token.
 	stillVisiting coherence.Kind = 66
-	unknownVisit  coherence.Kind = 67 // answers resuming
+	unknownVisit  coherence.Kind = 67 // answers resuming or returned
 )
 
 // resumable is the access in Joined if the home has recorded the token.
