@@ -3,6 +3,9 @@ package shm
 import (
 	"context"
 	"errors"
+	"os"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -148,13 +151,23 @@ func attachment(all []sys.Mapping, at uint64) (parts []sys.Mapping) {
 	return parts
 }
 
+// hasSegmentAt reports whether a thread has a segment of this node attached at an address.
+func hasSegmentAt(tid int, at uint64) bool {
+	return slices.ContainsFunc(attachment(slices.Collect(sys.Mappings(tid, at)), at), func(m sys.Mapping) bool {
+		name, _ := os.Readlink(dsm.FileOf(tid, m)) // fails if it has been unmapped
+		return strings.HasPrefix(name, "/SYSV")
+	})
+}
+
 // detach handles shmdt(2).
 func (s *Service) detach(ctx context.Context, c *gate.Call) {
 	at := c.Args[0]
 	o := s.pages.First(prefix, func(o *dsm.Object) bool { return len(attachment(o.In(c.TID), at)) > 0 })
 	if o == nil {
 		if s.detaches.interrupted(c.TID, at) {
-			c.Answer(0, 0)
+			if !hasSegmentAt(c.TID, at) { // else the marker is stale, or the first attempt did nothing
+				c.Answer(0, 0)
+			}
 			s.detaches.end(c.TID, at)
 		}
 		return

@@ -49,3 +49,15 @@ child = Child(lambda: (call("shmdt", at), call("shmdt", at)))
 until(lambda: f"{at:x}-" not in open(f"/proc/{child.pid}/maps").read())
 iod("KILL", 1), iod("CONT"), print(child.result(), ctypes.string_at(at, 1)[0])`), `^\(0, 'EINVAL'\) 7\n$`)
 }
+
+// TestIODDetachStale leaves the marker of a shmdt(2) that was answered just before iod was killed. A later call with
+// the same address must still detach.
+func TestIODDetachStale(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	c.Expect(nil, ipcScript(signalIOD+`libc.shmat.restype = ctypes.c_long
+at = call("shmat", call("shmget", 0, 4096, 0o600), 0, 0)
+marker = f"/run/ssi/shmdt.{os.getpid()}-{at:x}"
+open(marker, "w").close(), iod("KILL", 1)
+print(call("shmdt", at), "/SYSV" in open("/proc/self/maps").read(), os.path.exists(marker))`), `^0 False False\n$`)
+}
