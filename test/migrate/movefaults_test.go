@@ -250,3 +250,16 @@ func TestManyMoves(t *testing.T) {
 		})
 	}
 }
+
+// TestReturnEndsSession: rexecd keeps nothing for a process that has returned home and is still running.
+func TestReturnEndsSession(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	c.StartJob(1, "job", "sleep 9007")
+	c.WaitProcesses(1, "sleep 9007", 1)
+	pid := strings.TrimSpace(c.Must(1, "pgrep", "-xf", "sleep 9007"))
+	c.Script(1, "for i in $(seq 40); do migrate $((i % 2 + 1)) "+pid+"; done")
+	testkit.Eventually(t, "rexecd has no pidfd for the process", func() bool {
+		return !strings.Contains(c.Must(1, "sh", "-c", "cat /proc/$(pgrep -xf 'ssi rexecd')/fdinfo/*; true"), "Pid:\t"+pid+"\n")
+	})
+}

@@ -121,7 +121,8 @@ func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, childr
 
 // forwardSignals delivers the signals that the surrogate caught to a process that has returned home.
 func (in *incoming) forwardSignals() {
-	_ = in.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
+	// The caller has ended and will not reconnect. A read deadline does not run while the link is disconnected.
+	defer time.AfterFunc(protocol.CloseTimeout, func() { _ = in.conn.Close() }).Stop()
 	for {
 		k, data, err := in.conn.next()
 		if err != nil {
