@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
 	"ssi/vproc/place"
 )
 
@@ -14,6 +16,13 @@ func protected(p *place.Table, r *daemons) []int {
 		all = append(all, int(pid))
 	}
 	return slices.Clip(all)
+}
+
+// isHelper reports whether a process executes calls for iod. A System V helper looks like iod until its execve(2).
+// Users can copy its name, but their PIDs are in a node's range.
+func isHelper(pid, parent int) bool {
+	return keeper.RoleOf(parent) == "iod" ||
+		id.PID(pid).Home() == 0 && (keeper.RoleOf(pid) == "iod" || proc.Program(pid) == "memfd:"+proc.SysVHelper)
 }
 
 // locations adapts the location table for package proctab.

@@ -152,7 +152,7 @@ func Open(c Config) (s *Space, err error) {
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
-		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal,
+		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal, Helper: isHelper,
 		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
 	}); err != nil {
 		return nil, err

@@ -14,6 +14,9 @@ const StandIn = "ssi-standin"
 // Surrogate is that, in exe, of what a process leaves where it has relatives: see package vproc/surrogate.
 const Surrogate = "ssi-surrogate"
 
+// SysVHelper is the name, in exe, of the processes that execute the System V IPC calls of other nodes.
+const SysVHelper = "ssi-sysv"
+
 // Place is where a process stands among the others of the cluster: the numbers
 // that getpid(2), getppid(2), getpgrp(2) and getsid(2) tell it, and what of those
 // of its parent and of its group's leader decides whether a process group is

@@ -136,3 +136,12 @@ func TestNotificationSurvivesCloseOfOtherHandle(t *testing.T) {
 		t.Errorf("got %v, want a notification from process 77", state)
 	}
 }
+
+func TestHelperDoesNotStart(t *testing.T) {
+	o := make(outcome, pageSize)
+	o.assign(1)
+	invalid := &Who{Uid: 1<<32 - 1}
+	if e := unix.Errno(o.execute(invalid, sys.Call{Nr: unix.SYS_SCHED_YIELD}).Errno); e != unix.ENOMEM {
+		t.Errorf("got %v, want ENOMEM", e)
+	}
+}

@@ -49,7 +49,10 @@ func (o outcome) execute(who *Who, c sys.Call) *Reply {
 		as = who.identity()
 	}
 	c.Kept = o[offResult:]
-	_ = sys.Deputize(as, []sys.Call{{Nr: unix.SYS_GETPID, Kept: o[offStarted:]}, c}) // reply covers a failure
+	_ = sys.Deputize(as, []sys.Call{{Nr: unix.SYS_GETPID, Kept: o[offStarted:]}, c}) // o shows a failure
+	if !o.started() {
+		return &Reply{Errno: uint32(unix.ENOMEM)}
+	}
 	return o.reply()
 }
 

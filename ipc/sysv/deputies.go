@@ -3,6 +3,7 @@ package sysv
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -16,8 +17,9 @@ import (
 	"ssi/internal/sys"
 )
 
-// At most maxDeputies work at a time, and keptDeputies stay for further calls.
-const maxDeputies, keptDeputies = 4096, 8
+// At most maxDeputies wait or have adjustments, and another quickDeputies execute calls that do not wait.
+// keptDeputies stay for further calls.
+const maxDeputies, quickDeputies, keptDeputies = 4096, 16, 8
 
 // deputies is the pool of deputies. PID 1 stores four files for each: its arena, pidfd, lifeline and alarm.
 type deputies struct {
@@ -28,6 +30,7 @@ type deputies struct {
 	// might take a message for a caller that has exited.
 	alarm *os.File
 	pids  [pidCount]atomic.Bool // that deputies have had
+	quick *rate.Semaphore       // of quickDeputies
 
 	mu    sync.Mutex
 	idle  []*deputy
@@ -37,7 +40,7 @@ type deputies struct {
 
 func (all *deputies) open(l *Launcher) error {
 	var err1, err2, err3 error
-	all.launcher = l
+	all.launcher, all.quick = l, rate.NewSemaphore(quickDeputies, ledgerSlots)
 	all.shelf, err1 = keeper.NewShelf()
 	all.program, err2 = sys.MemoryFile(deputyName, 0, sys.Hollow())
 	all.alarm, err3 = newWriteEnd()
@@ -51,66 +54,87 @@ func deputyLimit() int {
 	return int(min(files.Cur/12, maxDeputies))
 }
 
-// charge counts a deputy against a user's share. all.mu is held, as for refund.
+// charge counts a deputy against a user's share. all.mu is held.
 func (all *deputies) charge(user uint32) {
 	all.taken++
 	all.users.Add(user)
 }
 
 func (all *deputies) refund(user uint32) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
 	all.taken--
 	all.users.Remove(user)
 }
 
-// reserve charges a user for a deputy, and returns an idle one if there is any.
-func (all *deputies) reserve(user uint32) (*deputy, error) {
+// reserve charges a user for a deputy.
+func (all *deputies) reserve(user uint32) error {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if !all.users.Allows(user, deputyLimit()) {
-		return nil, errno.New(errno.Full, "", 0, "%d processes of other nodes wait here or have SEM_UNDO", all.taken)
+		return errno.New(errno.Full, "", 0, "%d processes of other nodes wait here or have SEM_UNDO", all.taken)
 	}
 	all.charge(user)
+	return nil
+}
+
+// popIdle returns an idle deputy, or nil.
+func (all *deputies) popIdle() *deputy {
+	all.mu.Lock()
+	defer all.mu.Unlock()
 	for last := len(all.idle) - 1; last >= 0; last-- {
 		d := all.idle[last]
 		if all.idle = all.idle[:last]; !d.dead() {
-			return d, nil
+			return d
 		}
 		d.close()
 	}
-	return nil, nil
+	return nil
 }
 
-// take returns a deputy without adjustments. It must be given back.
+// get returns a deputy without adjustments. It must be put back.
+func (all *deputies) get() (*deputy, error) {
+	if d := all.popIdle(); d != nil {
+		return d, nil
+	}
+	d := &deputy{}
+	if err := all.start(d); err != nil {
+		d.close()
+		if all.launcher.ctx.Err() != nil {
+			return nil, errStopping
+		}
+		return nil, errno.New(errno.Full, "", 0, "start a helper process: %w", err)
+	}
+	return d, nil
+}
+
+func (all *deputies) put(d *deputy) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if len(all.idle) >= keptDeputies {
+		d.close()
+	} else {
+		all.idle = append(all.idle, d)
+	}
+}
+
+// take is like get, but charges a user until give.
 func (all *deputies) take(user uint32) (*deputy, error) {
-	d, err := all.reserve(user)
-	if err != nil {
+	if err := all.reserve(user); err != nil {
 		return nil, err
 	}
-	if d == nil {
-		d = &deputy{}
-		if err := all.start(d); err != nil {
-			d.close()
-			all.mu.Lock()
-			defer all.mu.Unlock()
-			all.refund(user)
-			if all.launcher.ctx.Err() != nil {
-				return nil, errStopping
-			}
-			return nil, errno.New(errno.Full, "", 0, "start a helper process: %w", err)
-		}
+	d, err := all.get()
+	if err != nil {
+		all.refund(user)
+		return nil, err
 	}
 	d.set(fieldUser, int64(user))
 	return d, nil
 }
 
 func (all *deputies) give(d *deputy) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if all.refund(uint32(d.get(fieldUser))); len(all.idle) >= keptDeputies {
-		d.close()
-	} else {
-		all.idle = append(all.idle, d)
-	}
+	all.refund(uint32(d.get(fieldUser)))
+	all.put(d)
 }
 
 // start creates the process of d.
@@ -177,6 +201,7 @@ func (all *deputies) inherit(files []*os.File, l *ledger) (d *deputy, err error)
 	}
 	if err == nil {
 		if d.recover(l); d.get(fieldOwner) != 0 {
+			d.dropUser()
 			err = all.keep(d, files[0], files[2])
 		}
 	}
@@ -203,10 +228,29 @@ func (all *deputies) busy() int {
 
 // run has any deputy do a job.
 func (all *deputies) run(ctx context.Context, j job) (*Reply, error) {
+	if !j.wait {
+		return all.runQuick(ctx, j)
+	}
 	d, err := all.take(j.who.EUID)
 	if err != nil {
 		return nil, err
 	}
 	defer all.give(d)
+	return d.run(ctx, j)
+}
+
+// runQuick does a job that does not wait. It is not charged, because it may release the waiters that fill a share.
+func (all *deputies) runQuick(ctx context.Context, j job) (*Reply, error) {
+	if err := all.quick.Acquire(ctx, j.who.EUID); errors.Is(err, rate.ErrQueueFull) {
+		return nil, errno.New(errno.Full, "", 0, "wait for a helper process: %w", err)
+	} else if err != nil {
+		return nil, context.Cause(ctx)
+	}
+	defer all.quick.Release(j.who.EUID)
+	d, err := all.get()
+	if err != nil {
+		return nil, err
+	}
+	defer all.put(d)
 	return d.run(ctx, j)
 }

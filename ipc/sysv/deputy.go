@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	deputyName = "ssi-sysv"
+	deputyName = proc.SysVHelper
 	// interruption makes a deputy's blocked call return EINTR.
 	interruption = unix.SIGUSR2
 	// checkTime is the interval at which a busy deputy is checked for being stopped or dead.
@@ -52,6 +52,7 @@ const (
 	fieldOrigin                          // that process's original node
 	fieldOwnLife                         // the iod.Session with that node
 	fieldPeerLife
+	fieldNode // process.node
 )
 
 var errDeputyDead = errors.New("the helper process was killed")
@@ -195,6 +196,13 @@ func (d *deputy) become(who sys.Identity) error {
 	return nil
 }
 
+// dropUser gives up a user's credentials between calls, so that tools like pkill -u do not find the process.
+func (d *deputy) dropUser() {
+	if (d.who == nil || d.who.EUID != 0) && !d.dead() {
+		_ = d.become(sys.Identity{}) // the next call reports a failure
+	}
+}
+
 // semop is the deputy's sys.Semop.
 func (d *deputy) semop(set int, operations []byte) error {
 	if len(operations) > maxMessage {
@@ -227,6 +235,7 @@ func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
 	} else if err != nil {
 		return nil, err
 	}
+	defer d.dropUser()
 	if j.waiter != nil {
 		j.waiter.tid.Store(int32(d.get(fieldPID)))
 	}

@@ -35,7 +35,7 @@
 //
 // All remote nodes together may have maxDeputies blocked calls and SEM_UNDO processes, and ledgerSlots replies are
 // kept for retries. Beyond a user's share of these or of the guests, calls fail with ENOMEM.
-// A message has at most maxMessage bytes.
+// Other calls queue for one of quickDeputies. A message has at most maxMessage bytes.
 //
 // The package must never pass the kernel a pointer received from another node, execute a call with privileges that the
 // caller lacks, or execute a call twice.

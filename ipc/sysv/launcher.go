@@ -12,7 +12,7 @@ import (
 	"ssi/internal/sys"
 )
 
-// Deputies have PIDs below the range of any node, so users do not see them.
+// Deputies have PIDs below the range of any node, so other nodes do not list them.
 const firstPID, pidCount = 24 << 10, 8 << 10
 
 var errStopping = errno.New(errno.Unavailable, "", 0, "iod is stopping")

@@ -56,6 +56,13 @@ type ledger struct {
 	users   rate.Shares
 	entries map[callKey]*entry
 	latest  map[threadKey]callKey
+	evicted map[id.Node]eviction
+}
+
+// eviction is a node's highest call whose reply was dropped for lack of room, and may not have been delivered.
+type eviction struct {
+	life context.Context
+	seq  uint64
 }
 
 type entry struct {
@@ -75,7 +82,7 @@ func openLedger(path string, messages *os.File) (*ledger, error) {
 		return nil, err
 	}
 	l := &ledger{replies: journal.Replies{Mem: file, SlotSize: slotSize, ResultAt: 8}, messages: messages,
-		entries: map[callKey]*entry{}, latest: map[threadKey]callKey{}}
+		entries: map[callKey]*entry{}, latest: map[threadKey]callKey{}, evicted: map[id.Node]eviction{}}
 	for i, slot := range l.replies.All() {
 		if slot.ID() == 0 {
 			l.free = append(l.free, i)
@@ -144,12 +151,23 @@ func (l *ledger) store(key callKey, reply *Reply) {
 func (l *ledger) hasRoom(user uint32) bool {
 	for _, others := range []bool{false, true} {
 		if !l.users.Allows(user, ledgerSlots) {
-			l.expire(time.Now().Add(-time.Second), func(e *entry) bool {
-				return e.void == 0 && (e.user == user || others && !l.users.Allows(e.user, ledgerSlots))
+			l.expire(time.Now().Add(-time.Second), func(key callKey, e *entry) bool {
+				evict := e.life != nil && e.void == 0 &&
+					(e.user == user || others && !l.users.Allows(e.user, ledgerSlots))
+				if evict && e.reply != nil && e.life.Err() == nil && !l.mayBeEvicted(e.life, key) {
+					l.evicted[key.node] = eviction{e.life, key.seq}
+				}
+				return evict
 			})
 		}
 	}
 	return l.users.Allows(user, ledgerSlots)
+}
+
+// mayBeEvicted reports whether hasRoom may have dropped the reply to a call.
+func (l *ledger) mayBeEvicted(life context.Context, key callKey) bool {
+	last := l.evicted[key.node]
+	return last.life == life && key.seq <= last.seq
 }
 
 // entry is that of a call, which it makes if there is none. l.mu is held.
@@ -221,9 +239,13 @@ func (l *ledger) settle(ctx, life context.Context, key callKey, r *Request) (*Re
 	attempt := r.GetAttempt()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	known := l.entries[key]
 	e, err := l.entry(life, key, r.GetUid())
 	if err != nil {
 		return nil, errno.New(errno.Unavailable, "", 0, "%w", err) // it is asked again
+	}
+	if e != known && l.mayBeEvicted(life, key) {
+		e.reply = unknownOutcome()
 	}
 	if attempt < e.void {
 		return nil, errVoid
@@ -249,12 +271,12 @@ func (l *ledger) settle(ctx, life context.Context, key callKey, r *Request) (*Re
 func (l *ledger) sweep(before time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.expire(before, func(*entry) bool { return true })
+	l.expire(before, func(callKey, *entry) bool { return true })
 }
 
-func (l *ledger) expire(before time.Time, may func(*entry) bool) {
+func (l *ledger) expire(before time.Time, may func(callKey, *entry) bool) {
 	for key, e := range l.entries {
-		if e.running == nil && e.at.Before(before) && may(e) {
+		if e.running == nil && e.at.Before(before) && may(key, e) {
 			l.forget(key)
 		}
 	}

@@ -124,3 +124,27 @@ func TestLedgerIsBounded(t *testing.T) {
 		t.Errorf("%d slots are free, %d threads known", len(l.free), len(l.latest))
 	}
 }
+
+func TestEvictedReplyIsNotRepeated(t *testing.T) {
+	ctx, l := t.Context(), newLedger(t, t.TempDir())
+	r := &Request{Attempt: 1}
+	_, end, err := l.begin(ctx, ctx, callKey{2, 5}, r)
+	testkit.Must(t, err)
+	end(&Reply{Done: true})
+	l.entries[callKey{2, 5}].at = time.Now().Add(-time.Minute)
+	l.users.AddN(0, ledgerSlots)
+	l.hasRoom(0)
+	l.users.AddN(0, -ledgerSlots)
+	check := func(life context.Context, key callKey, want unix.Errno) {
+		t.Helper()
+		got, err := l.settle(ctx, life, key, r)
+		if testkit.Must(t, err); got.GetValue() != -int64(want) || got.GetDone() != (want != 0) {
+			t.Errorf("call %v: %v, want error %d", key, got, want)
+		}
+	}
+	check(ctx, callKey{2, 5}, unix.EIO)
+	check(ctx, callKey{2, 5}, unix.EIO) // the first answer was lost
+	check(ctx, callKey{2, 6}, 0)
+	check(ctx, callKey{3, 5}, 0)
+	check(context.Background(), callKey{2, 5}, 0) // after a reboot
+}

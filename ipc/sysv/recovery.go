@@ -42,6 +42,7 @@ func (s *Service) inherit() error {
 
 func (u *undo) inherit(d *deputy) {
 	p := newProcess(processKey{id.Node(d.get(fieldOrigin)), int32(d.get(fieldOwner))}, d)
+	p.node.Store(uint32(d.get(fieldNode)))
 	u.processes[p.key], u.inherited[p.key.origin] = p, append(u.inherited[p.key.origin], p)
 }
 

@@ -9,7 +9,7 @@ import (
 func TestDeputyShares(t *testing.T) {
 	var all deputies
 	testkit.CheckShares(t, func(uid uint32) func() {
-		if _, err := all.reserve(uid); err != nil {
+		if err := all.reserve(uid); err != nil {
 			return nil
 		}
 		return func() { all.refund(uid) }

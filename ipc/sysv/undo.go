@@ -64,6 +64,12 @@ func newProcess(key processKey, d *deputy) *process {
 		checked: make(chan struct{}), ended: make(chan struct{})}
 }
 
+// setNode sets p.node, also for the next iod. The caller has the turn, or holds undo.mu while p is in undo.processes.
+func (p *process) setNode(n id.Node) {
+	p.node.Store(uint32(n))
+	p.deputy.set(fieldNode, int64(n))
+}
+
 // run does a job of a process that calls from a node.
 func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply, error) {
 	p, fresh, err := u.process(from, pid, j.who.EUID)
@@ -110,6 +116,7 @@ func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, er
 				return nil, err
 			}
 		}
+		p.setNode(0)
 		err = p.adjust(func(do sys.Semop) { rest, _ = do.Give(of.All) })
 		return rest, err
 	}
@@ -143,7 +150,7 @@ func (u *undo) asDeputy(ctx context.Context, pid int32, node id.Node, f func(sys
 	if err := p.take(ctx, false); err != nil {
 		return err
 	}
-	p.node.Store(uint32(node))
+	p.setNode(node)
 	return p.adjust(f)
 }
 
@@ -188,7 +195,7 @@ func (u *undo) process(from id.Node, pid int32, user uint32) (p *process, fresh 
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if p = u.processes[key]; p != nil {
-		p.node.Store(uint32(from))
+		p.setNode(from)
 		return p, false, nil
 	}
 	if u.ctx.Err() != nil {
@@ -203,10 +210,10 @@ func (u *undo) process(from id.Node, pid int32, user uint32) (p *process, fresh 
 		return nil, false, err
 	}
 	session, _ := u.host.Session(key.origin)
-	d.assign(key, session)
 	p = newProcess(key, d)
 	p.turn <- struct{}{}
-	p.node.Store(uint32(from))
+	p.setNode(from)
+	d.assign(key, session)
 	u.processes[key] = p
 	u.wg.Go(func() { u.follow(p) })
 	return p, true, nil
@@ -233,9 +240,11 @@ func (u *undo) follow(p *process) {
 			checked()
 		}
 	}
+	now, _ := u.host.Session(key.origin)
+	orphan := now != p.deputy.session()
 	finish := func(bool) {
 		nodes := []id.Node{id.Node(p.node.Load())}
-		if nodes[0] == 0 || life.Err() != nil {
+		if nodes[0] == 0 || orphan || life.Err() != nil {
 			nodes, _ = u.host.Members()
 		}
 		for _, n := range nodes {
@@ -248,7 +257,7 @@ func (u *undo) follow(p *process) {
 			checked()
 		}
 	}
-	if now, _ := u.host.Session(key.origin); now != p.deputy.session() { // the PID may have been reused there
+	if orphan { // its origin may have reused the PID
 		finish(false)
 		return
 	}

@@ -56,6 +56,37 @@ iod("STOP"), [(os.kill(w.pid, 9), w.result()) for w in waiters], iod("KILL")
 until(lambda: helpers("pgrep -c") == "0"), print(semop(s, (0, 1, 0)), values(s, 1))`), `^EIO\n0 \(1,\)\n$`)
 }
 
+// TestIODBystanders checks that SEM_UNDO is not affected by signals to many processes, or by an unrelated node.
+func TestIODBystanders(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3, "sysv.py")
+	const set = signalIOD + `s = there(2, "call(\"semget\", 0, 1, 0o666)")
+`
+	c.Expect(nil, "exec "+ipcScript(set+`os.seteuid(79), semop(s, (0, 1, UNDO)), values(s, 1), os.seteuid(0)
+print(subprocess.getoutput("onnode 2 pgrep -c -u 79 ssi"))
+victim = Child(signal.pause)
+os.kill(-1, signal.SIGTERM), print(victim.result(), semop(s, (0, 1, UNDO)), values(s, 1))`), `^0\nkilled 0 \(2,\)\n$`)
+	c.Expect(nil, ipcScript(set+`holder = Child(lambda: (semop(s, (0, 1, UNDO)), signal.pause()))
+until(lambda: values(s, 1) == (1,))
+iod("STOP", 3), iod("STOP"), os.kill(holder.pid, 9), holder.result(), iod("KILL")
+print(values(s, 1), subprocess.getoutput("onnode 3 localview pgrep -c -r T -xf \"ssi iod\"")), iod("CONT", 3)`),
+		`^\(0,\) 1\n$`)
+}
+
+// TestIODFullShare checks that waiters can be released when no further call may wait.
+func TestIODFullShare(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	s := c.Script(2, ipcScript(`print(call("semget", 0, 1, 0o600))`))
+	c.Must(2, "localview", "sh", "-c", `prlimit --nofile=360: --pid $(pgrep -P 1 -xf "ssi iod")`) // for 30 waiters
+	c.Expect(nil, ipcScript("s = "+s+`
+waiters = [Child(lambda: semop(s, (0, -1, 0))) for _ in range(30)]
+until(lambda: call("semctl", s, 0, GETNCNT) in (30, "ENOMEM"))
+print(semop(s, (0, -1, 0)))
+assert semop(s, (0, 30, 0)) == 0
+print({w.result() for w in waiters})`), `^ENOMEM\n\{0\}\n$`)
+}
+
 // repeatStep follows a script that defines step(n). It calls step until /run/enough exists, and prints the count.
 const repeatStep = `
 n = 0

@@ -230,6 +230,9 @@ func (m *Remote) members(r *call.Request, t call.Target, skip map[int]bool) ([]p
 				continue
 			}
 		}
+		if m.cfg.Helper != nil && m.cfg.Helper(p.pid, p.parent) {
+			continue
+		}
 		if r.Nr == call.Kill {
 			members = append(members, p)
 			continue

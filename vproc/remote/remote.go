@@ -41,6 +41,9 @@ type Config struct {
 	// here for a process of another node. PID 1 is safe by the kernel. It is asked for
 	// each such call.
 	Protected func() []int
+	// Helper, if set, reports whether a process works for a protected one, and is skipped with it. Helpers start too
+	// often to be listed in advance.
+	Helper func(pid, parent int) bool
 	// Lives, if set, tells what this node knows by itself of processes that do not live
 	// in the window of their PID: this node for a PID of another one that was placed here,
 	// and the other node for a PID of this one whose process was placed there, so that
