@@ -91,8 +91,14 @@ func rootOf(cfg config.Config) string {
 	return world.RootOwn
 }
 
+// generatorCheck is the argument that makes the generator check its last output.
+const generatorCheck = "check"
+
 // RunGenerator is the role world.Generator.
 func RunGenerator(args []string) error {
+	if len(args) == 1 && args[0] == generatorCheck {
+		return service.CheckGenerated()
+	}
 	if len(args) < 2 {
 		return errors.New("a generator requires its output directory as an argument")
 	}
@@ -104,5 +110,9 @@ func RunGenerator(args []string) error {
 		}
 		root = rootOf(cfg)
 	}
-	return service.Generate("", args[1], root == world.RootTaken, root == world.RootOwn)
+	err := service.Generate("", args[1], root == world.RootTaken, root == world.RootOwn)
+	if root == world.RootOwn {
+		return err
+	}
+	return errors.Join(err, service.GenerateRecheck(args[1], os.Args[0], world.Generator+" "+generatorCheck))
 }
