@@ -163,11 +163,14 @@ func (s *Stream) Received() uint64 {
 	return s.received
 }
 
-// Lost is since when there has been no connection; false: there is one, or the stream
-// has ended.
+// Lost reports whether a live stream lacks a connection, and since when. If it never had one, the time counts from the
+// first call.
 func (s *Stream) Lost() (since time.Time, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.lostAt.IsZero() {
+		s.lostAt = time.Now()
+	}
 	return s.lostAt, s.conn == nil && s.err == nil
 }
 

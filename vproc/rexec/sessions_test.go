@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"testing"
+	"time"
 
 	"ssi/internal/resume"
 	"ssi/vproc/rexec/protocol"
@@ -38,5 +39,17 @@ func TestDelayedRequests(t *testing.T) {
 	table.unbind(running)
 	if table.bind(newCommand(), connect()) {
 		t.Error("a finished command was started again")
+	}
+}
+
+// TestNewSessionIsNotProbed checks that a caller has its full time to connect to a new session. A caller
+// outside the PID namespace would otherwise count as gone.
+func TestNewSessionIsNotProbed(t *testing.T) {
+	for _, stream := range []*resume.Stream{{}, resume.Continue(0, 100)} {
+		before := time.Now()
+		since, lost := stream.Lost()
+		if again, _ := stream.Lost(); !lost || since.Before(before) || !again.Equal(since) {
+			t.Errorf("lost: %v, since %v and then since %v", lost, since, again)
+		}
 	}
 }
