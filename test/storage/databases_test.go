@@ -59,9 +59,12 @@ func TestDatabases(t *testing.T) {
 	}, func(o *lab.Options) { o.Disk = 2 << 30 })
 	c.WaitSystemd(3)
 	all := databases()
+	installing, installed := context.WithTimeout(t.Context(), 4*testkit.Patience) // apt takes minutes on a busy machine
+	defer installed()
 	for _, d := range all {
-		if got := c.RunLogin(1, "", "sh", "-c", "export DEBIAN_FRONTEND=noninteractive; "+d.setup); got.Status != 0 {
-			t.Fatalf("%s: %+v", d.name, got)
+		out, status, err := c.Exec(installing, 1, "sh", "-c", "export DEBIAN_FRONTEND=noninteractive; "+d.setup)
+		if status != 0 || err != nil {
+			t.Fatalf("%s: status %d, %v: %s", d.name, status, err, out)
 		}
 	}
 

@@ -3,6 +3,7 @@ package storage_test
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -228,10 +229,9 @@ func TestCFSTakeoverRefusals(t *testing.T) {
 		t.Error("the disk of a stranger has changed")
 	}
 
-	// The kernel of the last server has noted errors.
-	if out, err := exec.Command("debugfs", "-w", "-R", "ssv state 2", c.image).CombinedOutput(); err != nil {
-		t.Fatalf("debugfs: %v: %s", err, out)
-	}
+	// The kernel of the last server has noted errors. Bitmap checksums can be wrong until the journal is replayed, and
+	// debugfs exits with 0 even if it cannot open the image.
+	harness.HostScript(t, filepath.Dir(c.image), "debugfs -nw -R 'ssv state 2' image && dumpe2fs -h image | grep 'with errors'")
 	strangerDoes(reserve.Command{Op: reserve.Register, Old: key})
 	c.heldBy(3)
 	c.WaitLog(3, "running e2fsck on a disk with errors")
