@@ -1,23 +1,17 @@
 package client
 
 import (
-	"bytes"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"ssi/internal/fuse"
 	"ssi/internal/sys"
 )
 
 // killPoll is the interval at which the callers of blocked requests are checked for SIGKILL.
 const killPoll = 250 * time.Millisecond
 
-// watchWaiting aborts the requests of killed processes, and runs while any request is blocked. The kernel waits for a
-// reply even after SIGKILL, and reports only the first signal, without its number.
+// watchWaiting aborts the requests of killed processes, and runs while any request is blocked.
 func (c *Client) watchWaiting() {
 	for len(c.waiting) > 0 && !c.stopped() {
 		c.sleep(nil, time.After(killPoll))
@@ -40,19 +34,11 @@ func (c *Client) watchWaiting() {
 
 // killed reports whether the caller is dying and waits only for this request.
 func (q *request) killed() bool {
-	if q.PID == 0 || q.Op == fuse.Release || q.Op == fuse.Write && q.IO().How&fuse.WriteCache != 0 {
+	if !q.HasCaller() {
 		return false
 	}
 	status, err := sys.ReadProcess(q.proc, int(q.PID), "status", make([]byte, 4096))
-	if err != nil {
-		return false
-	}
-	if q.Op == fuse.Flush && !bytes.Contains(status, []byte("\nVmSize:")) { // exit is closing its files
-		return true
-	}
-	_, rest, _ := bytes.Cut(status, []byte("\nSigPnd:\t"))
-	pending, _ := strconv.ParseUint(string(rest[:min(len(rest), 16)]), 16, 64)
-	return pending&(1<<(unix.SIGKILL-1)) != 0
+	return err == nil && q.CallerDying(status)
 }
 
 // abandon handles a change whose request is aborted before the server replies. The change still takes effect, without
