@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"ssi/cluster/ics"
 	"ssi/internal/api"
@@ -24,7 +23,7 @@ import (
 
 const (
 	callPing = "ssi.iod.Role/Ping"
-	// fencedTime is how long a node that has lost the cluster lets its programs wait for other nodes.
+	// fencedTime is how long a node that has lost the cluster keeps calling other nodes; see WithCaller.
 	fencedTime = 10 * time.Second
 	// tryTime is how long a try of Call has, and againTime how long it is tried at most.
 	tryTime, againTime = 10 * time.Second, time.Minute
@@ -50,6 +49,7 @@ type Host struct {
 	// API is keeper.IODSocket, to which all users may connect.
 	API *api.Server
 
+	slots       slotTable
 	certificate []byte                                       // of this node
 	runsOn      func(context.Context, id.Node) (bool, error) // asks the daemon
 	revocations atomic.Pointer[map[id.Node]time.Time]        // of the plan: a handshake must not wait for mu
@@ -68,8 +68,9 @@ type life struct {
 	id     id.Incarnation
 	ctx    context.Context
 	end    context.CancelCauseFunc
-	runs   bool      // it is known to have the role
-	absent time.Time // when it was known not to
+	runs   bool         // it is known to have the role
+	absent time.Time    // when it was known not to
+	slots  []slotHeader // idle; see Once
 }
 
 // follow takes a new plan.
@@ -149,15 +150,6 @@ func (h *Host) Call(ctx context.Context, n id.Node, method string, req, reply pr
 	return h.Try(ctx, n, func(ctx context.Context) error { return h.Transport.Call(ctx, n, method, req, reply) })
 }
 
-// Once is Call for a request that must not be made twice. It is sent when the role there has just answered; if it
-// fails then, it may have been done.
-func (h *Host) Once(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
-	if err := h.Call(ctx, n, callPing, &emptypb.Empty{}, &emptypb.Empty{}); err != nil {
-		return err
-	}
-	return h.Transport.Call(ctx, n, method, req, reply)
-}
-
 // Open is Transport.OpenBulk, tried as by Call.
 func (h *Host) Open(ctx context.Context, n id.Node, name string, header []byte) (s ics.Stream, err error) {
 	err = h.Try(ctx, n, func(ctx context.Context) (err error) {
@@ -168,8 +160,13 @@ func (h *Host) Open(ctx context.Context, n id.Node, name string, header []byte) 
 }
 
 // Try is Call for any use of the Transport.
-func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) error) (err error) {
-	life, began := h.Life(n), time.Now()
+func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) error) error {
+	return h.tryDuring(ctx, h.Life(n), n, try)
+}
+
+// tryDuring is like Try for a given Life of node n.
+func (h *Host) tryDuring(ctx, life context.Context, n id.Node, try func(context.Context) error) (err error) {
+	outages, waits := OutageWatch{h, life, time.Now()}, callerOf(ctx)
 	for range retry.Until(ctx, time.Millisecond, 200*time.Millisecond) {
 		switch {
 		case life.Err() != nil:
@@ -185,7 +182,8 @@ func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) err
 		default:
 			return err
 		}
-		if life.Err() == nil && (h.CutOff() || time.Since(began) > againTime) {
+		overdue := h.CutOff() || time.Since(outages.since) > againTime
+		if overdue && (waits == nil || !outages.Survived(ctx, waits)) && life.Err() == nil {
 			return err
 		}
 	}
@@ -247,6 +245,7 @@ func (h *Host) awaitMembers() error {
 // All calls ask for all other nodes in parallel, and returns the answers by node. A node that dies meanwhile, or runs
 // no iod, is omitted. Any other missing answer is an error, even if this node is the one that is cut off.
 func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
+	incarnation := h.incarnation()
 	if err := h.awaitMembers(); err != nil {
 		return nil, err
 	}
@@ -261,6 +260,9 @@ func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
 		}
 	}
 	wg.Wait()
+	if incarnation != 0 && incarnation != h.incarnation() { // ErrGone would not mean that the others have died
+		return nil, errno.New(errno.Fenced, "", h.Self, "the node was declared dead during the request")
+	}
 	answers := map[id.Node]T{}
 	for i, n := range others {
 		if errs[i] == nil {

@@ -34,5 +34,14 @@ func TestAllWithoutCluster(t *testing.T) {
 		if _, err := All(h, refuse); !errno.Is(err, errno.Fenced) {
 			t.Errorf("when cut off: %v", err)
 		}
+
+		h.plan.Life = 1
+		rejoin := func(id.Node) (bool, error) {
+			h.plan.Life++
+			return false, ErrGone
+		}
+		if _, err := All(h, rejoin); !errno.Is(err, errno.Fenced) {
+			t.Errorf("when declared dead: %v", err)
+		}
 	})
 }

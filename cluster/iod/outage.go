@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"ssi/internal/gate"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
@@ -44,4 +45,28 @@ func (w *OutageWatch) Survived(ctx context.Context, wanted func() bool) bool {
 		}
 	}
 	return false
+}
+
+type callerKey struct{}
+
+// WithCaller returns a context under which Call, Once, Open and Try outlast network outages, for as long as waits
+// returns true. Their requests must be safe to repeat after any delay. waits must be nil or safe for concurrent use.
+func WithCaller(ctx context.Context, waits func() bool) context.Context {
+	return context.WithValue(ctx, callerKey{}, waits)
+}
+
+func callerOf(ctx context.Context) (waits func() bool) {
+	waits, _ = ctx.Value(callerKey{}).(func() bool)
+	return waits
+}
+
+// Abandoned reports whether this node is cut off and no caller waits for the work under ctx.
+func (h *Host) Abandoned(ctx context.Context) bool {
+	waits := callerOf(ctx)
+	return h.CutOff() && (waits == nil || !waits())
+}
+
+// HandleWaiting registers a system call handler whose context comes from WithCaller.
+func (h *Host) HandleWaiting(nr int, handle func(context.Context, *gate.Call)) {
+	h.Calls.Handle(nr, func(ctx context.Context, c *gate.Call) { handle(WithCaller(ctx, c.MayWait), c) })
 }

@@ -254,6 +254,9 @@ func (d *Desk) handle(ctx context.Context, c *Call) {
 				"stack", string(debug.Stack()))
 			c.Fail(unix.EIO)
 		}
+		if c.refund != nil {
+			c.refund()
+		}
 		if !c.answered && ctx.Err() != nil {
 			return
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,6 +41,8 @@ type Call struct {
 	id, listener uint64
 	piece        uint64 // of the relief; 0: its goroutine does not read
 	answered     bool
+	charge       sync.Once // see MayWait
+	refund       func()    // nil unless MayWait has charged the user
 }
 
 // Int is argument i as the int that it is.
@@ -141,6 +144,18 @@ func (c *Call) Wait(ctx context.Context, uid uint32) (_ context.Context, end fun
 		cancel(nil)
 		d.users.Give(uid)
 	}, 0
+}
+
+// MayWait reports whether the call still waits and fits into its user's share of long waits. It is safe for concurrent
+// use until the handler returns.
+func (c *Call) MayWait() bool {
+	c.charge.Do(func() {
+		who, _ := c.Caller()
+		if who.PID != 0 && c.desk.users.Take(who.UID, deskSlots-deskUserCalls, deskUserCalls) {
+			c.refund = func() { c.desk.users.Give(who.UID) }
+		}
+	})
+	return c.refund != nil && c.Waits()
 }
 
 // Answer ends it with a value or, if e is not 0, with that error.

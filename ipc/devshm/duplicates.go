@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -14,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
 // A node that was declared dead rejoins with its files, whose names may have been reused. So each node compares the
@@ -70,7 +72,11 @@ func (q request) checkUnique(name string) error {
 		return nil
 	}
 	q.Detach()
-	s.duplicates.surveying.Lock()
+	for !s.duplicates.surveying.TryLock() { // the holder may be waiting for the end of an outage
+		if retry.Pause(q.ctx, 10*time.Millisecond) != nil {
+			return unix.EIO
+		}
+	}
 	defer s.duplicates.surveying.Unlock()
 	for {
 		before, unique := s.lastSurvey(name)

@@ -19,7 +19,9 @@ const rootTime = time.Second
 
 // handle answers a request of the kernel.
 func (s *Server) handle(ctx context.Context, r *fuse.Request) {
-	q := request{s, ctx, r}
+	waiting, end := s.requestContext(ctx, r)
+	defer end()
+	q := request{s, waiting, r}
 	if r.Op == fuse.Release {
 		q.releaseLocks()
 	}
@@ -120,6 +122,8 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link,
 		op == fuse.Setxattr, op == fuse.Removexattr:
 		err = s.host.Once(ctx, home, methodDo, r, reply)
+	case op == fuse.Write, op == fuse.Setattr, op == fuse.Fallocate: // a late repetition could undo later changes
+		err = s.host.OnceUnlessRestarted(ctx, home, methodDo, r, reply)
 	default:
 		err = s.host.Call(ctx, home, methodDo, r, reply)
 	}

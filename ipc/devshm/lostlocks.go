@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 	"ssi/internal/retry"
 )
 
-// rejoinTime is how long a change by a lock holder waits on a fenced node before it fails.
+// rejoinTime is how long a change by a lock holder waits on a fenced node if its caller is dying or unknown.
 const rejoinTime = 10 * time.Second
 
 // lockSession returns the session on which the locks of a file depend. Even a lock on a file of this node ends when
@@ -107,20 +108,30 @@ func (q request) checkHolder() error {
 		return unix.EIO
 	}
 	if holder.Listed() { // locks of CFS
-		if q.Detach(); holder.Check(q.ctx, int(q.PID)) != nil {
+		if q.Detach(); q.s.checkLocks(q.ctx, int(q.PID), q.CallerWaits) != nil {
 			return unix.EIO
 		}
 	}
 	return nil
 }
 
-// awaitCluster reports whether this node is back in the cluster within rejoinTime.
+// checkLocks is like holder.Check, but outlasts network outages for as long as the caller waits.
+func (s *Server) checkLocks(ctx context.Context, tid int, waits func() bool) error {
+	for outages := s.host.WatchOutages(s.host.Self); ; {
+		if err := holder.Check(ctx, tid); !errors.Is(err, holder.ErrDoubtful) || !outages.Survived(ctx, waits) {
+			return err
+		}
+	}
+}
+
+// awaitCluster waits until this node is back in the cluster. It returns false if the caller is killed first.
 func (q request) awaitCluster() bool {
-	ctx, cancel := context.WithTimeout(q.ctx, rejoinTime)
-	defer cancel()
-	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+	began := time.Now()
+	for range retry.Until(q.ctx, time.Millisecond, 100*time.Millisecond) {
 		if q.s.host.Serves() {
 			return true
+		} else if time.Since(began) > rejoinTime && !q.CallerWaits() {
+			break
 		}
 	}
 	return false

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cfs/holder"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
 	"ssi/internal/gate"
@@ -78,7 +77,7 @@ func (s *Server) mmap(ctx context.Context, c *gate.Call) {
 		return
 	}
 	if flags&unix.O_ACCMODE == unix.O_RDWR && s.mayHaveLostLocks() {
-		if c.Aside(); holder.Check(ctx, c.TID) != nil {
+		if c.Aside(); s.checkLocks(ctx, c.TID, c.MayWait) != nil {
 			c.Fail(unix.EIO)
 			return
 		}

@@ -98,9 +98,9 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	}
 	s.names = names.New(h, "devshm", s.has)
 	s.renames = names.New(h, "devshm-rename", func(string) ([]byte, bool) { return nil, false })
-	h.Transport.Handle(methodDo, ics.Unary(s.serve))
+	h.HandleOnce(s.serves, methodDo, ics.Unary(s.serve))
 	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
-	h.Calls.Handle(call.MmapX64, s.mmap)
+	h.HandleWaiting(call.MmapX64, s.mmap)
 	h.Calls.Handle(call.Mmap32, s.mmap32)
 	h.Calls.Handle(call.OldMmap32, s.mmap32)
 	s.adoptShared()

@@ -24,6 +24,8 @@ import (
 const (
 	// findTime is how long a name is looked for.
 	findTime = time.Minute
+	// maxOpenTries is how often mq_open(2) looks up a name that keeps disappearing.
+	maxOpenTries = 600
 )
 
 // validName reports whether a name, without its slash, can be that of a queue.
@@ -46,11 +48,10 @@ func (q *Queues) open(ctx context.Context, c *gate.Call) {
 	if !ok || c.Args[3] != 0 && c.Read(c.Args[3], make([]byte, attrSize)) != 0 {
 		return
 	}
-	finding, cancel := context.WithTimeout(ctx, findTime)
-	defer cancel()
-	e := unix.ENOENT
-	for range retry.Until(finding, time.Millisecond, 100*time.Millisecond) {
-		if e = q.tryOpen(finding, c, name, who); e != unix.ENOENT { // else it was removed since it was found
+	e, tries := unix.ENOENT, 0
+	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		// ENOENT means that the queue was removed after it was found.
+		if e, tries = q.tryOpen(ctx, c, name, who), tries+1; e != unix.ENOENT || tries == maxOpenTries {
 			break
 		}
 	}
@@ -144,7 +145,7 @@ func (q *Queues) openHere(c *gate.Call, name string, who *Who) bool {
 // newMirror makes one, and by r its handle. It is awaited. The FIFO is first: by that the next life of the role
 // finds the handle.
 func (q *Queues) newMirror(ctx context.Context, home id.Node, user uint32, r *Request) (*mirror, unix.Errno) {
-	m := &mirror{home: home, user: user, handle: rand.Text(), awaited: time.Now().Add(2 * findTime)}
+	m := &mirror{home: home, user: user, handle: rand.Text(), awaited: time.Now().Add(gate.NoLimit)}
 	err := unix.Mkfifo(m.path(), 0o600)
 	if err == nil {
 		err = q.add(m)
@@ -156,6 +157,8 @@ func (q *Queues) newMirror(ctx context.Context, home id.Node, user uint32, r *Re
 	_, e := m.ask(ctx, r)
 	if e != 0 {
 		m.await(0)
+	} else {
+		m.await(2 * findTime)
 	}
 	return m, e
 }

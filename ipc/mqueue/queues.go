@@ -77,8 +77,8 @@ func New(h *iod.Host) (iod.Part, error) {
 
 func (q *Queues) handle() {
 	h := q.host
-	h.Calls.Handle(nrOpen, q.open)
-	h.Calls.Handle(nrUnlink, q.unlink)
+	h.HandleWaiting(nrOpen, q.open)
+	h.HandleWaiting(nrUnlink, q.unlink)
 	h.Calls.Handle(nrSend, q.onMirror(send))
 	h.Calls.Handle(nrReceive, q.onMirror(receive))
 	h.Calls.Handle(nrNotify, q.onMirror(q.notify))

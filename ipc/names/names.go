@@ -176,6 +176,10 @@ func (t *Table) begin(ctx context.Context, name string) (*claim, error) {
 		}
 		select {
 		case <-c.over:
+		case <-time.After(time.Second):
+			if t.host.Abandoned(ctx) {
+				return nil, errno.New(errno.Fenced, "", t.host.Self, "the node has lost contact with the cluster")
+			}
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}

@@ -95,7 +95,7 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 	}
 	s.detaches.open(keeper.RunDir + "/shmdt.")
 	pages.Recognize(s.recognize)
-	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
+	h.HandleWaiting(unix.SYS_SHMAT, s.attach)
 	h.Calls.Handle(call.Shmat32, s.attach32)
 	h.Calls.Handle(call.IPC32, s.attach32)
 	h.Calls.Handle(unix.SYS_SHMDT, s.detach)

@@ -67,7 +67,7 @@ func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err er
 		return nil, fmt.Errorf("System V IPC: %w", err)
 	}
 	for _, k := range s.kinds {
-		h.Calls.Handle(k.get, s.get)
+		h.HandleWaiting(k.get, s.get)
 		h.Calls.Handle(k.ctl, s.control)
 	}
 	for _, nr := range []int{unix.SYS_SEMOP, unix.SYS_SEMTIMEDOP, unix.SYS_MSGSND, unix.SYS_MSGRCV} {
