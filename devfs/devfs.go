@@ -106,7 +106,7 @@ func New(c Config) (*Devices, error) {
 		d.log.Debug("writes to disks of other nodes may stall when memory is short", "err", err)
 	}
 	d.server = remote.NewServer(remote.Config{Dev: "/dev", Sys: "/sys", Nodes: h, Shelf: own,
-		Wait: c.Wait, Log: h.Log})
+		Wait: c.Wait, Log: h.Log, FencedSince: h.FencedSince})
 	d.server.Register(h.Transport)
 	h.API.Handle(api.MethodDevices, api.Limited(false, api.Answers(d.inventory)))
 	if err := errors.Join(h.Keep.Replace(keptOwn, own, d.server.Adopt),

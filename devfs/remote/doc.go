@@ -32,7 +32,7 @@
 //
 // A node allows maxSessions sessions, of which a non-root user may have maxOfUser. A session allows maxCalls
 // concurrent requests of MaxStream or MaxDisk bytes. Users share maxThreads threads in drivers, and a listing has at
-// most maxEntries entries. A session without a stream expires after orphanTime.
+// most maxEntries entries. A session without a stream expires after orphanTime, except in a network outage.
 //
 // Server must never open a file outside /dev or pass a caller-chosen address to a driver.
 package remote

@@ -13,12 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
 
 // closeTime is how long the other node has to close a device.
 const closeTime = 5 * time.Second
+
+// deathTime is longer than a cluster with a quorum takes to declare a node dead.
+const deathTime = time.Minute
 
 // File is a device of another node. Its methods are safe for concurrent use. Their errors are those of the device, or
 // EIO once it is lost.
@@ -107,7 +111,7 @@ func (f *File) connect(ctx context.Context, o *Open) (*link, *Opened, error) {
 // Run reads the answers, and connects again when it must, until the device is closed or lost, or ctx ends. It returns
 // why it is lost.
 func (f *File) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(iod.WithCaller(ctx, func() bool { return f.Err() == nil }))
 	defer cancel()
 	defer context.AfterFunc(f.done, cancel)()
 	for l := f.link; ; {
@@ -136,6 +140,8 @@ func (f *File) reconnect(ctx context.Context) (l *link, err error) {
 	o := proto.CloneOf(f.State().Open)
 	o.Before = f.Opened
 	var end time.Time
+	// An attempt outlasts an outage. That time counts, because others may have used the disk since this node's death.
+	latest := time.Now().Add(time.Duration(f.Opened.Wait) + deathTime)
 	for range retry.Until(ctx, 50*time.Millisecond, 500*time.Millisecond) {
 		if f.Err() != nil {
 			break
@@ -153,7 +159,7 @@ func (f *File) reconnect(ctx context.Context) (l *link, err error) {
 		case end.IsZero():
 			end = time.Now().Add(time.Duration(f.Opened.Wait))
 		}
-		if !time.Now().Before(end) {
+		if now := time.Now(); !now.Before(end) || now.After(latest) {
 			break
 		}
 	}

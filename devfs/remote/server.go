@@ -43,6 +43,8 @@ type Config struct {
 	Shelf    *keeper.Shelf
 	Wait     func() time.Duration // how long others are to wait for this node when it has died
 	Log      *slog.Logger
+	// FencedSince, if set, is iod.Host.FencedSince. Sessions do not expire during an outage.
+	FencedSince func(time.Time) bool
 }
 
 // Server has the devices of this node open for others.
@@ -138,13 +140,8 @@ func (s *Server) watch(x *session) {
 	life := s.c.Nodes.Life(id.Node(x.state.Node))
 	s.wg.Go(func() {
 		defer x.orphan.Stop()
-		select {
-		case <-s.ctx.Done():
+		if !x.awaitExpiry(life) {
 			return
-		case <-x.ended:
-			return
-		case <-life.Done():
-		case <-x.orphan.C:
 		}
 		x.evict(nil)
 		defer x.turn.Unlock()

@@ -44,6 +44,29 @@ func (s *Server) newSession() *session {
 	return &session{s: s, state: &State{}, orphan: time.NewTimer(orphanTime), ended: make(chan struct{})}
 }
 
+// awaitExpiry reports whether the user's node has died or stayed away. It returns false if the session or the server
+// ends first.
+func (x *session) awaitExpiry(life context.Context) bool {
+	for {
+		select {
+		case <-x.s.ctx.Done():
+			return false
+		case <-x.ended:
+			return false
+		case <-life.Done():
+			return true
+		case <-x.orphan.C:
+		}
+		if fenced := x.s.c.FencedSince; fenced == nil || !fenced(time.Now().Add(-orphanTime)) {
+			return true
+		}
+		if x.turn.TryLock() { // otherwise a stream has arrived, whose end restarts the timer
+			x.orphan.Reset(orphanTime)
+			x.turn.Unlock()
+		}
+	}
+}
+
 func (x *session) key() key { return key{id.Node(x.state.Node), x.state.Open.GetSession()} }
 
 func (x *session) class() class.Class { return class.Class(x.state.Opened.GetClass()) }

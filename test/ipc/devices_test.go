@@ -9,11 +9,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
@@ -210,6 +212,25 @@ setsid -f ssi onnode 2 bash -c "$(cat guest.sh)" </dev/null >guest.out 2>&1`)
 		plug()
 		hasSaid(c, "waits", "held ab cd")
 	})
+}
+
+// TestDeviceInOutage checks that an open device outlasts a network outage.
+func TestDeviceInOutage(t *testing.T) {
+	testkit.Long(t, "an outage that is longer than the expiry of idle sessions")
+	t.Parallel()
+	c, _, _ := deviceLab(t, nil)
+	c.Must(2, "sh", "-c", "echo abcdef >/dev/vdb")
+	c.StartJob(1, "reader", "mkfifo /tmp/in; /srv/devices hold /cluster/node2/dev/vdb r <>/tmp/in >/tmp/reader.out")
+	hasSaid(c, "reader", "held")
+	c.Must(1, "sh", "-c", "echo 2 >/tmp/in")
+	hasSaid(c, "reader", "held ab")
+	for _, n := range harness.FirstNodes(3) {
+		testkit.Must(t, c.Cut(c.Context(), n, n%3+1, false))
+	}
+	c.Must(1, "sh", "-c", "echo 2 >/tmp/in")
+	testkit.Must(t, retry.Pause(t.Context(), 4*time.Minute))
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	hasSaid(c, "reader", "held ab cd")
 }
 
 // hasSaid waits until the named output file on node 1 has the given words as its lines.
