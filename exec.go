@@ -31,6 +31,8 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 		}
 		opts.Surrogate = len(r.Env) == 0 // else it wants another view, which this process does not have
 		opts.Small = new(r.Complaint())
+	}
+	if r.Attach || r.Wait {
 		opts.Waiting = func(cause string) {
 			if pty.IsTerminal(os.Stderr) {
 				fmt.Fprintf(os.Stderr, "%s: waiting for node %d: %s\n", r.Name, r.Node, cause)

@@ -79,6 +79,7 @@ type ExecRequest struct {
 	Env  []string // NAME=VALUE to add to the environment of the caller
 	Dir  string   // the directory to run in, an absolute path; empty: that of the caller
 	Pin  bool     // it must stay on that node
+	Wait bool     // wait while the node is a member but cannot be reached; implied by Attach
 
 	// With Attach the program gets the standard streams, the terminal and the
 	// signals of this process, and the death of the program by a signal becomes

@@ -8,12 +8,14 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/retry"
 )
 
 // fanOptions are the flags of the commands that run on several nodes.
@@ -118,6 +120,24 @@ func classNodes(s *api.ClusterStatus, class string) ([]api.NodeInfo, error) {
 	return nodes, nil
 }
 
+// statusAfterOutage returns the status once this node serves. It waits only if the node is UP as far as it knows.
+func statusAfterOutage(ctx context.Context, env *Env, name string) (*api.ClusterStatus, error) {
+	reported := false
+	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
+		s, err := Status(ctx, env)
+		switch {
+		case err != nil || s.Serving:
+			return s, err
+		case !slices.ContainsFunc(upNodes(s), func(n api.NodeInfo) bool { return n.Node == s.Self }):
+			return nil, errno.New(errno.Fenced, "", s.Self, "this node is fenced: %s", s.Cause)
+		case !reported:
+			reported = true
+			fmt.Fprintf(env.Stderr, "%s: waiting, because this node is fenced: %s\n", name, s.Cause)
+		}
+	}
+	return nil, context.Cause(ctx)
+}
+
 // fan runs argv on the nodes that choose picks and returns the highest status.
 func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []string,
 	choose func(*api.ClusterStatus) ([]api.NodeInfo, error)) error {
@@ -131,10 +151,7 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 	if err != nil {
 		return err
 	}
-	s, err := Status(ctx, env)
-	if err == nil && !s.Serving {
-		err = errno.New(errno.Fenced, "", s.Self, "this node is fenced: %s", s.Cause)
-	}
+	s, err := statusAfterOutage(ctx, env, name)
 	if err != nil {
 		return &failed{status: statusNodeLost, err: err}
 	}
@@ -155,7 +172,7 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 			}
 			who := &writer{s: streams, prefix: prefix}
 			out, errs := &lineWriter{by: who, w: env.Stdout}, &lineWriter{by: who, w: env.Stderr}
-			req := ExecRequest{Name: name, Node: n.Node, Argv: argv, Pin: opts.pin, Dir: dir,
+			req := ExecRequest{Name: name, Node: n.Node, Argv: argv, Pin: opts.pin, Dir: dir, Wait: true,
 				Stdout: out, Stderr: errs}
 			if opts.local {
 				req.Env = append(req.Env, LocalViewEnv+"=1")

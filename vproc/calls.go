@@ -14,6 +14,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/keeper"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/remote"
 	"ssi/vproc/usage"
@@ -55,6 +56,16 @@ func (c syscallHandler) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	return c.remote.Quick(r)
 }
 
+// watchOutage implements gate.Config.WatchOutage. Calls that can start a migration are not repeated.
+func (s *Space) watchOutage(r *call.Request) (occurred func() bool) {
+	switch r.Nr {
+	case call.Rexecve, call.Migrate, call.Rfork, call.Ptrace, call.PerfEventOpen:
+		return nil
+	}
+	before, changed := s.cluster.Serving().Get()
+	return func() bool { return !before.OK || poll.Closed(changed) }
+}
+
 // Serve handles intercepted system calls until ctx ends. Calls wait until this node serves, because it does not know
 // the other nodes before that.
 func (s *Space) Serve(ctx context.Context) error {
@@ -85,7 +96,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	calls := syscallHandler{s.remote, s.rexecve, migrations{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,
-		Quick: calls.Quick, Kept: listeners, Desk: s.dispatcher, Storage: s.Storage,
+		Quick: calls.Quick, Kept: listeners, Desk: s.dispatcher, Storage: s.Storage, WatchOutage: s.watchOutage,
 		Gone: func(n uint64) {
 			if err := s.keep.Drop(listenerName(n)); err != nil {
 				s.log.Warn("cannot drop a seccomp listener", "op", "keeper", "err", err)

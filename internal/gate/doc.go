@@ -12,6 +12,7 @@
 // processes, if the call is pidfd_send_signal(2) on a real pidfd, or if the caller is under restrictions that only
 // its own kernel knows (confined.go). The supervisor's own errors are EFAULT for memory that the caller cannot
 // access, EAGAIN above the per-user limit, and ETIMEDOUT after callTime (the call may have taken effect).
+// A call that times out in a network outage is repeated instead (Config.WatchOutage).
 //
 // getrusage(2) and times(2) are intercepted for the few processes whose CPU time the kernel does not know; Quick
 // lets all other callers continue.

@@ -63,22 +63,26 @@ type Config struct {
 	Desk func() int
 	// Storage, if set, handles sync(2), syncfs(2) and umount(2).
 	Storage Storage
+	// WatchOutage, if set, is called before the Handler. If the call ends with ETIMEDOUT and the returned function
+	// reports a network outage, the Handler is called again. A nil function means that r must not be repeated.
+	WatchOutage func(r *call.Request) (occurred func() bool)
 }
 
 // Gate receives and answers caught calls.
 type Gate struct {
-	log     *slog.Logger
-	handler Handler
-	quick   func(*call.Request) (call.Outcome, bool)
-	gone    func(uint64)
-	node    id.Node
-	journal *journal
-	ids     *identities
-	rows    rows
-	limits  limits
-	looks   chan struct{} // one for each call that is looked at; see maxLooks
-	desk    func() int
-	storage Storage
+	log         *slog.Logger
+	handler     Handler
+	quick       func(*call.Request) (call.Outcome, bool)
+	gone        func(uint64)
+	node        id.Node
+	journal     *journal
+	ids         *identities
+	rows        rows
+	limits      limits
+	looks       chan struct{} // one for each call that is looked at; see maxLooks
+	desk        func() int
+	storage     Storage
+	watchOutage func(*call.Request) func() bool
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -120,7 +124,7 @@ func newGate(c Config, l limits) (*Gate, error) {
 	g := &Gate{
 		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids, desk: c.Desk,
 		rows: newRows(), limits: l, listeners: map[uint64]*listener{}, looks: make(chan struct{}, maxLooks),
-		storage: c.Storage,
+		storage: c.Storage, watchOutage: c.WatchOutage,
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	kept := make([]*listener, 0, len(c.Kept))

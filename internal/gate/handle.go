@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -194,7 +195,7 @@ func (c *caught) execute(row *call.Call, who call.Caller) (done bool) {
 	}
 	r.Caller, r.File = who, file
 	r.Origin = c.origin()
-	o := c.ask(r)
+	o := c.askThroughOutages(r)
 	if o.File != nil {
 		defer func() { _ = o.File.Close() }()
 	}
@@ -203,6 +204,26 @@ func (c *caught) execute(row *call.Call, who call.Caller) (done bool) {
 	}
 	c.conclude(f, m, &o)
 	return true
+}
+
+// askThroughOutages repeats ask while it times out because of a network outage and the caller still waits.
+func (c *caught) askThroughOutages(r *call.Request) call.Outcome {
+	const pause = 100 * time.Millisecond
+	for repeated := false; ; repeated = true {
+		var occurred func() bool
+		if c.g.watchOutage != nil {
+			occurred = c.g.watchOutage(r)
+		}
+		o := c.ask(r)
+		if o.Reply.Errno == unix.ETIMEDOUT && occurred != nil && occurred() && retry.Pause(c.g.ctx, pause) == nil &&
+			c.valid() == nil {
+			continue
+		}
+		if repeated && c.g.ctx.Err() != nil { // the next daemon may join a cluster that has reused the target's PID
+			c.fail(unix.ETIMEDOUT)
+		}
+		return o
+	}
 }
 
 // ask lets the handler decide. If that takes too long the caller is told so.

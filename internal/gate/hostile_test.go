@@ -121,6 +121,23 @@ func TestMoreCallsThanSlots(t *testing.T) {
 	allFree(t, g)
 }
 
+// A call that times out is repeated with the same Origin, but only during an outage.
+func TestTimeoutInOutage(t *testing.T) {
+	p, attempts := caller(t), make(chan call.Origin, 9)
+	openWith(t, Config{Kept: map[uint64]*os.File{1: p.listener},
+		WatchOutage: func(*call.Request) func() bool { return func() bool { return len(attempts) < 2 } },
+		Handler: handlerFunc(func(_ context.Context, r *call.Request) call.Outcome {
+			attempts <- r.Origin
+			return call.Fail(unix.ETIMEDOUT)
+		})}, limits{userCalls, callTime, lateTime})
+	if r := p.call(unix.SYS_KILL, [6]uint64{foreignPID(1), 9}); r.Errno != unix.ETIMEDOUT || len(attempts) != 2 {
+		t.Fatalf("%v after %d attempts", r.Errno, len(attempts))
+	}
+	if first, second := <-attempts, <-attempts; first != second {
+		t.Errorf("origins %v and %v", first, second)
+	}
+}
+
 // A handler that does not come back costs its caller an error, and a slot until it
 // does.
 func TestLateHandler(t *testing.T) {

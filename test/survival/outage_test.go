@@ -15,10 +15,11 @@ import (
 	"ssi/test/harness"
 )
 
-// startConnections runs each kind of outage.py on node 2. finish checks that none saw an error, and that
-// no node was declared dead.
-func startConnections(c *harness.Cluster) (finish func()) {
+// startConnections runs the connection kinds of outage.py, and more, on node 2. finish checks that none saw an error,
+// and that no node was declared dead.
+func startConnections(c *harness.Cluster, more ...string) (finish func()) {
 	kinds := []string{"command", "nested", "migrated", "tcp", "unix", "memory", "file", "sysv", "mqueue"}
+	kinds = append(kinds, more...)
 	c.Install("outage.py")
 	before := len(c.History(1))
 	for _, kind := range kinds {
@@ -44,13 +45,14 @@ func isolate(c *harness.Cluster, n id.Node) {
 // TestOutage cuts all links, as a rebooting switch does.
 func TestOutage(t *testing.T) {
 	t.Parallel()
-	for _, length := range []time.Duration{2 * time.Second, 25 * time.Second, 70 * time.Second, 10 * time.Minute} {
+	for _, length := range []time.Duration{2 * time.Second, 35 * time.Second, 70 * time.Second, 10 * time.Minute} {
 		t.Run(fmt.Sprintf("%.0fs", length.Seconds()), func(t *testing.T) {
-			if length != 25*time.Second {
+			if length != 35*time.Second { // longer than the timeout of kill(2)
 				testkit.Long(t, "more outage lengths")
 			}
 			c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
-			finish := startConnections(c)
+			finish := startConnections(c, "keys", "attach", "queue_names", "shm_names", "append", "shm_lock", "kill",
+				"kill_group")
 			isolate(c, 1)
 			isolate(c, 2)
 			testkit.Must(t, retry.Pause(t.Context(), length))
@@ -94,6 +96,8 @@ func TestStartDuringOutage(t *testing.T) {
 	start(1, "dialed")
 	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
 	start(2, "fenced")
+	c.StartJob(2, "all", "onall sh -c 'echo all >>/run/ran'")
+	c.WaitOutput(2, "cat /run/all", "onall: waiting, because this node is fenced")
 	terminal := c.OpenTerminal(2)
 	terminal.Type("onnode 3 sh -c 'echo canceled >>/run/ran'\n")
 	terminal.Expect(`onnode: waiting for node 3: `)
@@ -101,7 +105,8 @@ func TestStartDuringOutage(t *testing.T) {
 	terminal.Expect(`READY> $`)
 	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	c.ExpectEqual("output", c.WaitJob(2, "sent")+c.WaitJob(1, "dialed")+c.WaitJob(2, "fenced"), "")
-	c.ExpectEqual("runs", strings.TrimSpace(c.Must(3, "sort", "/run/ran")), "dialed\nfenced\nsent")
+	c.WaitJob(2, "all")
+	c.ExpectEqual("runs", strings.TrimSpace(c.Must(3, "sort", "/run/ran")), "all\ndialed\nfenced\nsent")
 }
 
 // TestStartNotRepeatedAfterDeath checks that an unanswered request is not sent to a node that has forgotten it.
@@ -122,4 +127,41 @@ func TestStartNotRepeatedAfterDeath(t *testing.T) {
 		t.Errorf("got %q, want status 255", out)
 	}
 	c.Must(3, "test", "!", "-e", "/run/ran")
+}
+
+// TestKillDuringOutage checks that programs which wait for the cluster can be killed.
+func TestKillDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.Script(1, "echo data >/dev/shm/remote")
+	c.WaitMatch(2, "cat /dev/shm/remote", "data")
+	isolate(c, 2)
+	commands := map[string]string{"read": "cat /dev/shm/remote", "create": "touch /dev/shm/new", "key": "ipcmk -Q"}
+	for name, command := range commands {
+		c.StartJob(2, name, "timeout --foreground 20 "+command+" || echo $?")
+	}
+	for name := range commands {
+		c.ExpectEqual(name, c.WaitJob(2, name), "124")
+	}
+}
+
+// TestLostReply checks that changes in /dev/shm run once if their reply is lost in an outage.
+func TestLostReply(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.Script(1, "echo old >/dev/shm/file")
+	c.WaitMatch(2, "cat /dev/shm/file", "old")
+	c.StartJob(2, "job", `mkfifo /run/cut; python3 -uc 'import os
+fd = os.open("/dev/shm/file", os.O_RDWR); os.pwrite(fd, b"one", 0); print("ready")
+open("/run/cut").read(); os.pwrite(fd, b"two", 0)'`)
+	c.WaitOutput(2, "cat /run/job", "ready")
+	isolate(c, 3)
+	testkit.Must(t, c.Cut(c.Context(), 1, 2, true))
+	c.Must(2, "sh", "-c", ": >/run/cut")
+	c.WaitConsoleOutput(1, "cat /dev/shm/file", "two")
+	c.Must(1, "sh", "-c", "echo new >/dev/shm/file")
+	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitJob(2, "job")
+	c.ExpectEqual("content", c.Script(2, "cat /dev/shm/file"), "new")
 }

@@ -7,6 +7,7 @@ import ctypes
 import fcntl
 import mmap
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -146,5 +147,76 @@ def mqueue() -> None:
           lambda: ctypes.string_at(buf, call("mq_receive", q, buf, len(buf), None)))
 
 
-{f.__name__: f for f in (command, nested, migrated, tcp, unix, memory, file, sysv, mqueue)}[sys.argv[1]]()
+def keys() -> None:
+    q = on_node_1("libc.msgget(4711, 0o1600)")
+    for _ in rounds():
+        assert call("msgget", 4711, 0) == q
+
+
+def attach() -> None:
+    segment, shmat = on_node_1("libc.shmget(0, 4096, 0o600)"), ctypes.CDLL(None).shmat
+    shmat.restype = ctypes.c_long
+    for _ in rounds():
+        call("shmdt", ctypes.c_long(shmat(segment, None, 0)))
+
+
+def queue_names() -> None:
+    for _ in rounds():
+        os.close(call("mq_open", b"/new", os.O_CREAT | os.O_EXCL, 0o600, None))
+        call("mq_unlink", b"/new")
+
+
+def shm_names() -> None:
+    for _ in rounds():
+        open("/dev/shm/new", "x").close()
+        os.unlink("/dev/shm/new")
+
+
+def remote_file(name: str) -> int:
+    subprocess.run(["onnode", "1", "touch", "/dev/shm/" + name], check=True)
+    return os.open("/dev/shm/" + name, os.O_RDWR | os.O_APPEND)
+
+
+def append() -> None:
+    fd = remote_file("log")
+    for n in rounds():
+        os.write(fd, b"x")
+        assert os.fstat(fd).st_size == n + 1
+
+
+def shm_lock() -> None:
+    fd = remote_file("lock")
+    fcntl.flock(fd, fcntl.LOCK_EX)
+    for _ in rounds():
+        fcntl.lockf(fd, fcntl.LOCK_EX)
+        os.write(fd, b"x")
+        fcntl.lockf(fd, fcntl.LOCK_UN)
+
+
+def count_signals(send: Callable[[int], None]) -> None:
+    """Each signal must arrive exactly once."""
+    os.setpgid(0, 0)
+    signal.signal(signal.SIGRTMIN, signal.SIG_IGN)
+    p = python("""import os, signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])
+if os.fork(): sys.exit(os.wait()[1])  # the child has no surrogate
+input(), print(os.getpid())
+for _ in sys.stdin: print(len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None))))""")
+    pid = ask(p, 0)
+    for n in rounds():
+        send(pid)
+    assert ask(p, 0) == n + 1
+
+
+def kill() -> None:
+    count_signals(lambda pid: os.kill(pid, signal.SIGRTMIN))
+
+
+def kill_group() -> None:
+    count_signals(lambda _: os.kill(0, signal.SIGRTMIN))
+
+
+KINDS = (command, nested, migrated, tcp, unix, memory, file, sysv, mqueue,
+         keys, attach, queue_names, shm_names, append, shm_lock, kill, kill_group)
+{f.__name__: f for f in KINDS}[sys.argv[1]]()
 print("ok")

@@ -51,7 +51,7 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
 		c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
 	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
-		HostsDir: filepath.Join(c.RunDir, "socket-hosts")})
+		HostsDir: filepath.Join(c.RunDir, "socket-hosts"), OutageWithin: c.OutageWithin})
 	if err := e.steering.Revive(); err != nil {
 		e.log.Error("cannot recover the sockets of an interrupted migration", "op", "migrate", "err", err)
 	}

@@ -50,7 +50,7 @@
 //
 // # Limits
 //
-// The supervisor and the transport limit the number of concurrent calls. Each call ends with its context, or after
+// The supervisor and the transport limit the number of concurrent calls. Each Handle ends with its context, or after
 // callTime at the latest. An unanswered call is retried with the same Origin while the target node is UP, and then
 // fails with ESRCH. There are at most maxFiles pidfds, and userFiles per non-root user. A multi-process call covers at
 // most maxMembers processes or threads per node. The call records take about 1 MiB of memory per calling node.

@@ -14,11 +14,22 @@ import (
 // toMany is for a call that means a group, a user or everyone: first the other
 // nodes, all at once, then this one.
 func (m *Remote) toMany(ctx context.Context, r *call.Request, t call.Target) call.Outcome {
-	theirs := combine(r, m.askOthers(ctx, r))
-	if reply, ok := m.here(ctx, r, t, theirs); ok {
+	replies := m.askOthers(ctx, r)
+	if slices.ContainsFunc(replies, func(one call.Reply) bool { return one.Errno == unix.ETIMEDOUT }) &&
+		m.spansNodes(r, t) {
+		return call.Fail(unix.ETIMEDOUT) // success on this node must not hide the missed members
+	}
+	if reply, ok := m.here(ctx, r, t, combine(r, replies)); ok {
 		return call.Outcome{Reply: reply}
 	}
 	return call.Outcome{Continue: true}
+}
+
+// spansNodes reports whether t is a process group that was created on another node or has a surrogate here. Calls to
+// other groups succeed without a silent node, so that job control works on an isolated one.
+func (m *Remote) spansNodes(r *call.Request, t call.Target) bool {
+	home := id.PID(t.ID).Home()
+	return t.Kind == call.OfGroup && (home != 0 && home != m.self || m.reaches(r, t))
 }
 
 // askOthers has all other nodes that are UP execute r.

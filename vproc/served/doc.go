@@ -3,8 +3,8 @@
 // one request at a time, so nothing is in flight while the process is frozen.
 //
 // The file supports read, write, truncate, sync and stat, without caching. It does not support locks, writable
-// mappings or mode changes. If the socket closes or is silent for answerTime, all operations fail with EIO.
-// File.Cached describes the differences for perf(1) files.
+// mappings or mode changes. If the socket closes or is silent for answerTime outside a network outage, all operations
+// fail with EIO. File.Cached describes the differences for perf(1) files.
 //
 // The only goroutines are those of File.Run. File.mu is held from a request until its reply.
 //

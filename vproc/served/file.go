@@ -35,6 +35,8 @@ type File struct {
 	// time or the size of the file changes. Only so the kernel writes from memory that it cannot pin, such as the ring
 	// of perf_event_open(2). It may be reading ahead while the process stands still.
 	Cached bool
+	// OutageWithin, if set before Run, reports whether this node was out of contact during the given period.
+	OutageWithin func(time.Duration) bool
 
 	fs      *fuse.Conn
 	started atomic.Bool
@@ -89,14 +91,14 @@ func (f *File) handle(r *fuse.Request) {
 		r.Opened(fuse.Opened{How: how})
 		return
 	case fuse.Read:
-		data, e = f.ask(question{opRead, f.offset(r), min(r.IO().Size, maxData)}, nil)
+		data, e = f.ask(r, question{opRead, f.offset(r), min(r.IO().Size, maxData)}, nil)
 	case fuse.Write:
-		if data, e = f.ask(question{opWrite, f.offset(r), uint32(len(r.Input))}, r.Input); e == 0 {
+		if data, e = f.ask(r, question{opWrite, f.offset(r), uint32(len(r.Input))}, r.Input); e == 0 {
 			r.Count(uint64(len(data)))
 			return
 		}
 	case fuse.Fsync:
-		_, e = f.ask(question{Op: opSync}, nil)
+		_, e = f.ask(r, question{Op: opSync}, nil)
 	case fuse.Release:
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
 		e = unix.ENOLCK
@@ -126,14 +128,14 @@ func (f *File) stat(r *fuse.Request) {
 	case r.Op == fuse.Setattr && (r.Node != fileNode || r.SetattrIn().Set&fuse.SetSize == 0):
 		e = unix.EPERM
 	case r.Op == fuse.Setattr:
-		_, e = f.ask(question{Op: opTruncate, Offset: int64(r.SetattrIn().Size)}, nil)
+		_, e = f.ask(r, question{Op: opTruncate, Offset: int64(r.SetattrIn().Size)}, nil)
 	}
 	if r.Op != fuse.Lookup && r.Node != fileNode {
 		attr.Mode = unix.S_IFDIR | 0o111
 	} else if e == 0 && f.started.Load() {
 		var a attributes
 		var data []byte
-		if data, e = f.ask(question{Op: opStat}, nil); !wire.Decode(data, &a) {
+		if data, e = f.ask(r, question{Op: opStat}, nil); !wire.Decode(data, &a) {
 			e = cmp.Or(e, unix.EIO)
 		}
 		attr = fuse.Attr{Ino: a.Ino, Size: a.Size, Blocks: a.Blocks, Atime: time.Unix(0, a.Atime),
@@ -151,21 +153,24 @@ func (f *File) stat(r *fuse.Request) {
 }
 
 // ask returns what was read, written or found.
-func (f *File) ask(q question, input []byte) ([]byte, unix.Errno) {
+func (f *File) ask(r *fuse.Request, q question, input []byte) ([]byte, unix.Errno) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	_ = f.conn.SetDeadline(time.Now().Add(answerTime))
+	conn := extendingConn{f.conn, func() bool {
+		return f.OutageWithin != nil && f.OutageWithin(answerTime) && r.CallerWaits()
+	}}
+	_ = conn.SetDeadline(time.Now().Add(answerTime))
 	limit := maxData
 	if q.Op == opWrite {
 		limit = len(input)
 	}
 	var a answer
-	_, err := f.conn.Write(append(wire.Append(nil, q), input...))
-	if err == nil && readHead(f.conn, make([]byte, answerSize), limit, &a) {
+	_, err := conn.Write(append(wire.Append(nil, q), input...))
+	if err == nil && readHead(conn, make([]byte, answerSize), limit, &a) {
 		if q.Op == opWrite {
 			return input[:a.Size], unix.Errno(a.Errno)
 		}
-		if data, err := wire.ReadBody(f.conn, nil, int(a.Size)); err == nil {
+		if data, err := wire.ReadBody(conn, nil, int(a.Size)); err == nil {
 			return data, unix.Errno(a.Errno)
 		}
 	}

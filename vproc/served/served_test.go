@@ -5,11 +5,14 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/fuse"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/internal/wire"
@@ -63,7 +66,7 @@ func TestRequests(t *testing.T) {
 		{question{opRead, 0, maxData}, "", "0ab34", 0},
 		{question{opRead, 0, maxData + 1}, "", "", unix.EIO}, // ends the connection
 	} {
-		if got, e := f.ask(c.q, []byte(c.input)); string(got) != c.want || e != c.errno {
+		if got, e := f.ask(nil, c.q, []byte(c.input)); string(got) != c.want || e != c.errno {
 			t.Errorf("%+v: got %q, %v; want %q, %v", c.q, got, e, c.want, c.errno)
 		}
 	}
@@ -114,7 +117,7 @@ func FuzzReply(f *testing.F) {
 			q, input, available = question{opWrite, 0, 4}, []byte("data"), []byte("data")
 		}
 		conn := &scriptedConn{in: bytes.NewReader(reply)}
-		got, e := (&File{conn: conn}).ask(q, input)
+		got, e := (&File{conn: conn}).ask(nil, q, input)
 		malformed := r.Bad || size > min(len(available), maxData)
 		if malformed {
 			errno, size = unix.EIO, 0
@@ -123,4 +126,20 @@ func FuzzReply(f *testing.F) {
 			t.Fatalf("got %q, %v, closed %v; want %q, %v", got, e, conn.closed, available[:size], errno)
 		}
 	})
+}
+
+func TestSilentServer(t *testing.T) {
+	for outage, want := range map[bool]unix.Errno{true: 0, false: unix.EIO} {
+		synctest.Test(t, func(t *testing.T) {
+			client, server := net.Pipe()
+			defer client.Close()
+			fd, r := openFile(t), &fuse.Request{}
+			defer time.AfterFunc(5*answerTime, func() { Serve(fd, server) }).Stop()
+			r.PID = uint32(os.Getpid())
+			f := &File{conn: client, OutageWithin: func(time.Duration) bool { return outage }}
+			if _, e := f.ask(r, question{Op: opSync}, nil); e != want {
+				t.Errorf("outage %v: error %d, want %d", outage, e, want)
+			}
+		})
+	}
 }

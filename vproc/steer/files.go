@@ -118,7 +118,7 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		return -1, errors.Join(err, conn.Close())
 	}
 	defer func() { _ = dir.Close() }()
-	f.Cached = description.Cached
+	f.Cached, f.OutageWithin = description.Cached, s.c.OutageWithin
 	g := &guestFile{f, conn.(*net.UnixConn), description.Key}
 	s.guestFiles[f.Mount], a.files = g, append(a.files, f)
 	s.wg.Go(func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"time"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -23,6 +24,8 @@ type Config struct {
 	OwnersDir string
 	// HostsDir is another such directory, which Recover requires.
 	HostsDir string
+	// OutageWithin is served.File.OutageWithin.
+	OutageWithin func(time.Duration) bool
 }
 
 // Steering is that of one node, as an owner and as the host of guests. It opens nothing before the first move.
