@@ -23,7 +23,7 @@ const (
 	slotTries = 16
 )
 
-// Once is like Call for a request that must not run twice. If the other node's iod restarts during the call, Once fails
+// Once is like Call for a request that must not run twice. If iod on node n restarts during the call, Once fails
 // and the request may have run.
 func (h *Host) Once(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
 	return h.callInSlot(ctx, n, method, req, reply, false)

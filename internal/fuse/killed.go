@@ -13,7 +13,7 @@ func (r *Request) HasCaller() bool {
 	return r.PID != 0 && r.Op != Release && (r.Op != Write || r.IO().How&WriteCache == 0)
 }
 
-// CallerDying reports whether the caller, whose proc_pid_status(5) is given, needs only the reply in order to exit. The
+// CallerDying reports whether the caller, whose proc_pid_status(5) is given, needs only the reply to exit. The
 // kernel waits for a reply even after SIGKILL, and reports only the first signal, without its number.
 func (r *Request) CallerDying(status []byte) bool {
 	if r.Op == Flush && !bytes.Contains(status, []byte("\nVmSize:")) { // exit is closing its files
