@@ -181,6 +181,7 @@ func (c *Cluster) StartJob(n id.Node, name, script string) {
 }
 
 // WaitJob waits until a script started by StartJob has succeeded, and returns its output.
+// The job itself must not print "status ".
 func (c *Cluster) WaitJob(n id.Node, name string) string {
 	c.T.Helper()
 	var out string

@@ -180,7 +180,7 @@ func TestChildExitsDuringMigration(t *testing.T) {
 	c := harness.StartOneRoot(t, 3)
 	c.StartJob(1, "parent", harness.DialogPrelude+`run sh; ask echo >/dev/null; migrate 2 $P >/dev/null
 ask 'sh -c "echo \$\$; exec sleep 600" &' >/srv/child; migrate 1 $P >/dev/null; echo $P >/srv/parent
-mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'wait $! 2>&-; echo $?'; end`)
+mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'wait $! 2>&-; echo $?'; exec 3>&-; wait $P`)
 	c.WaitOutput(1, "cat /run/parent", "ready")
 	c.Must(3, "pkill", "-STOP", "-xf", "ssi rexecd")
 	c.Must(1, "sh", "-c", ": >/run/go")
@@ -188,5 +188,5 @@ mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'wait $! 2
 	c.Must(2, "sh", "-c", "kill $(cat /srv/child)")
 	c.WaitConsoleOutput(1, "grep State /proc/$(cat /srv/child)/status", "zombie")
 	c.Must(3, "pkill", "-CONT", "-xf", "ssi rexecd")
-	c.ExpectEqual("the parent", c.WaitJob(1, "parent"), "ready\n143\nstatus 0")
+	c.ExpectEqual("the parent", c.WaitJob(1, "parent"), "ready\n143")
 }
