@@ -68,6 +68,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		return fail(err)
 	}
 	if _, err := os.Stat(keeper.EndMark); ctx.Err() != nil && err != nil && d.HasNodeDaemon() {
+		d.PrepareExit()
 		os.Exit(0) // this is no shutdown, so leave the commands and placeholders to the next rexecd
 	}
 	return 0

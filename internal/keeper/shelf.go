@@ -44,6 +44,14 @@ func NewShelf() (*Shelf, error) {
 // Replace has PID 1 keep a shelf under a name. Before that take is given each set of the one that it has kept there,
 // and puts what is to stay on the new one; the files are its own.
 func (c *Client) Replace(name string, s *Shelf, take func([]*os.File)) error {
+	if err := c.EachSet(name, take); err != nil {
+		return err
+	}
+	return c.PutShelf(name, s)
+}
+
+// EachSet is the first half of Replace. PID 1 continues to keep the sets.
+func (c *Client) EachSet(name string, take func([]*os.File)) error {
 	if old, err := c.Take(name); err == nil {
 		for _, box := range slices.Concat(peek(old)...) {
 			sets := peek(box)
@@ -59,6 +67,11 @@ func (c *Client) Replace(name string, s *Shelf, take func([]*os.File)) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	return nil
+}
+
+// PutShelf is the second half of Replace.
+func (c *Client) PutShelf(name string, s *Shelf) error {
 	_, err := c.ask(OpPut, name, unix.UnixRights(s.ends[0]))
 	return err
 }

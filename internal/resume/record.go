@@ -24,3 +24,10 @@ func Recover(r Recorder, received, sent uint64) *Stream {
 	return &Stream{recorder: r, received: received, confirmed: received, lostAt: time.Now(),
 		sent: backlog{ring: r.Backlog(), from: sent - min(sent, Window), to: sent}}
 }
+
+// Forget tells a recovered stream that the bytes before offset were never recorded. Attach fails if they are needed.
+func (s *Stream) Forget(offset uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sent.drop(offset)
+}

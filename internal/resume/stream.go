@@ -46,11 +46,6 @@ func Inherit(received uint64) *Stream {
 	return &Stream{heir: true, received: received, confirmed: received}
 }
 
-// Continue is Inherit for who knows how many bytes the other process has sent: if some have not arrived, Attach fails.
-func Continue(received, sent uint64) *Stream {
-	return &Stream{received: received, confirmed: received, sent: backlog{from: sent, to: sent}}
-}
-
 // patience is a deadline for reads, which does not count while there is no connection,
 // unless it had passed when it was set.
 type patience struct {

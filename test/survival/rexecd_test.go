@@ -16,25 +16,21 @@ func restartRexecd(c *harness.Cluster) {
 	c.Script(1, "onnode 2 true")
 }
 
-// TestRexecdKilledUnderLoad: no byte of a busy stream is lost or repeated when rexecd is killed.
+// TestRexecdKilledUnderLoad: no byte of a busy stream is lost or repeated when either rexecd is killed.
 func TestRexecdKilledUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "streams.py")
-	kinds := []string{"pipe", "stderr", "terminal", "tty", "migrated", "unplaced"}
+	kinds := []string{"pipe", "stderr", "terminal", "tty", "migrated", "unplaced", "socket"}
 	for _, kind := range kinds {
 		c.StartJob(1, kind, "/usr/bin/python3 /srv/streams.py "+kind)
 	}
-	awaitProgress := func() {
-		for _, kind := range kinds {
-			c.Must(1, "sh", "-c", `rm -f /run/$0.ok; until [ -e /run/$0.ok ]; do
-				[ ! -s /run/$0 ] || { cat /run/$0; exit 1; }; sleep 0.02; done`, kind)
+	for range harness.Rounds(3, 30) {
+		for _, n := range harness.FirstNodes(2) {
+			awaitProgress(c, kinds)
+			c.KillDaemon(n, "rexecd")
 		}
 	}
-	for range harness.Rounds(3, 30) {
-		awaitProgress()
-		c.KillDaemon(2, "rexecd")
-	}
-	awaitProgress()
+	awaitProgress(c, kinds)
 	c.Must(1, "touch", "/run/enough")
 	for _, kind := range kinds {
 		c.WaitJob(1, kind)

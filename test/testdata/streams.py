@@ -1,11 +1,13 @@
 # streams.py KIND sends random data through cat on node 2 and checks every byte, until /run/enough exists. It creates
 # /run/KIND.ok after each block.
-import fcntl, os, random, subprocess as sp, sys, termios, threading, tty
+import fcntl, os, random, socket, subprocess as sp, sys, termios, threading, tty
 
 kind = sys.argv[1]
 remote = ["onnode", "2", "sh", "-c"]
 master, slave = os.openpty()
 tty.setraw(slave)
+if kind == "socket":
+    master, slave = (s.detach() for s in socket.socketpair())
 session = dict(start_new_session=True, preexec_fn=lambda: fcntl.ioctl(slave, termios.TIOCSCTTY, 0))
 pipes = dict(stdin=sp.PIPE, stdout=sp.PIPE)
 args, options = {
@@ -13,6 +15,7 @@ args, options = {
     "stderr": (remote + ["cat >&2"], dict(stdin=sp.PIPE, stderr=sp.PIPE)),
     "terminal": (remote + ["cat"], dict(stdin=slave, stdout=slave, **session)),
     "tty": (remote + ["cat"], dict(stdin=sp.PIPE, stdout=slave, **session)),
+    "socket": (remote + ["cat"], dict(stdin=slave, stdout=slave)),
     "migrated": (["cat"], dict(stderr=sp.DEVNULL, **pipes)),
     "unplaced": (["localview"] + remote + ["cat"], pipes),
 }[kind]

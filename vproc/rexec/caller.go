@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -21,6 +22,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/usage"
@@ -31,14 +33,14 @@ import (
 type caller struct {
 	opts         *Options
 	self         callerProcess
-	conn         link              // read it with the link method
-	request      *api.ExecRequest  // the request that opened a resumable link
-	opened       atomic.Bool       // the command's side has answered
-	forwarder    bool              // this caller took over from one that ended; see linger
-	hosted       *hostedCaller     // the same as self, if rexecd hosts the caller
-	wanted       chan struct{}     // if not nil, input is sent only after a signal on it; capacity 1
-	before       protocol.Progress // the state from before rexecd restarted
-	stdin        *os.File          // nil unless Options.Stdin is a file
+	conn         link             // read it with the link method
+	request      *api.ExecRequest // the request that opened a resumable link
+	opened       atomic.Bool      // the command's side has answered
+	forwarder    bool             // this caller took over from one that ended; see linger
+	hosted       *hostedCaller    // the same as self, if rexecd hosts the caller
+	wanted       chan struct{}    // if not nil, input is sent only after a signal on it; capacity 1
+	saved        *persist.Caller  // nil unless rexecd runs the caller
+	stdin        *os.File         // nil unless Options.Stdin is a file
 	stdout       *os.File
 	stderr       *os.File
 	term         *stdio.RawTerminal // nil: the command has no terminal
@@ -107,8 +109,8 @@ func isNull(f *os.File) bool {
 // run relays until the command has ended.
 func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 	in, err := stdio.NewSender(stdio.SenderConfig{
-		Reader: c.opts.Stdin, File: c.stdin, Term: c.term, Credit: c.credit, Saved: c.before,
-		Wanted: c.wanted, Closing: c.done, Write: c.send, Abandoned: c.abandoned.Load,
+		Reader: c.opts.Stdin, File: c.stdin, Term: c.term, Credit: c.credit, Journal: c.saved,
+		Wanted: c.wanted, Closing: c.done, Write: c.sendInput, Abandoned: c.abandoned.Load,
 		Foreground: c.self.foreground, AsUser: c.self.asUser, Record: c.self.record,
 	})
 	if err != nil {
@@ -122,20 +124,20 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 		return ExitStatus{Code: 255}, err
 	}
 	defer stopSignals()
+	var g sync.WaitGroup
+	ctx, cancel := context.WithCancelCause(ctx)
+	c.migration.ctx, c.migration.g, c.migration.in = ctx, &g, in
+	if l, ok := c.conn.(resumableLink); ok { // first, because a recovered stream may have no room until it connects
+		c.migration.reconnector.Go(func() { c.keepConnected(ctx, l.Stream) })
+	}
 	if c.term != nil {
 		c.syncForeground(false)
 		defer c.term.Restore()
 	}
-	var g sync.WaitGroup
 	if c.tty != nil {
 		g.Go(func() { c.tty.Watch(c.done) })
 	}
 	g.Go(in.Run)
-	ctx, cancel := context.WithCancelCause(ctx)
-	c.migration.ctx, c.migration.g, c.migration.in = ctx, &g, in
-	if l, ok := c.conn.(resumableLink); ok {
-		c.migration.reconnector.Go(func() { c.keepConnected(ctx, l.Stream) })
-	}
 	g.Go(func() { c.self.asUser(c.receive) })
 	defer c.migration.reconnector.Wait()
 	defer func() {
@@ -298,23 +300,52 @@ func (c *caller) send(b []byte) {
 }
 
 // write is like send, but c.wmu must be held.
-func (c *caller) write(b []byte) {
-	c.self.record(func(p *protocol.Progress) { p.Sent += uint64(len(b)) })
-	_, _ = c.link().Write(b)
+func (c *caller) write(b []byte) { _, _ = c.link().Write(b) }
+
+// sendInput is like send for stdio.Sender.
+func (c *caller) sendInput(b []byte, peeked bool) (err error) {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	c.saved.SendInput(peeked, func() { _, err = c.link().Write(b) })
+	return err
+}
+
+// frames returns a function that reads the next frame, starting with those that the previous rexecd has left. If
+// recorded is true, recordFrame must not be called again for the frame.
+func (c *caller) frames() func() (k protocol.Kind, data []byte, recorded bool, err error) {
+	var result, unhandled []byte
+	if c.saved != nil {
+		result, unhandled = c.saved.Replay()
+	}
+	left := bytes.NewReader(append(result, unhandled...))
+	replay := protocol.FrameReader{R: left}
+	return func() (k protocol.Kind, data []byte, recorded bool, err error) {
+		if recorded = left.Len() > len(unhandled); left.Len() > 0 {
+			k, data, err = replay.Next()
+		} else {
+			k, data, err = c.link().next()
+		}
+		return k, data, recorded, err
+	}
 }
 
 // receive handles incoming frames until the link ends.
 func (c *caller) receive() {
-	held := byte(0)
+	held, next := byte(0), c.frames()
 	for {
-		k, data, err := c.link().next()
+		k, data, recorded, err := next()
 		if err != nil {
 			c.post(event{kind: protocol.KindError, status: ExitStatus{Code: 255}, err: c.connectionError(err)})
 			return
 		}
-		c.self.record(func(p *protocol.Progress) { p.Busy++ })
 		e, ok := c.handleFrame(k, data)
-		c.recordFrame(k)
+		if c.saved != nil && e.kind == protocol.KindError { // the frame stays unhandled, for the next rexecd
+			_ = c.link().Close() // the goroutine of run may be sending
+			c.post(e)
+			return
+		} else if c.saved != nil && !recorded {
+			c.recordFrame(k, data)
+		}
 		switch {
 		case k == protocol.KindClosed && len(data) == 1:
 			held = data[0]
@@ -348,6 +379,8 @@ func (c *caller) handleFrame(k protocol.Kind, data []byte) (event, bool) {
 		return c.output(c.opts.Stdout, data)
 	case k == protocol.KindStderr:
 		return c.output(c.opts.Stderr, data)
+	case k == protocol.KindTTYOutput && c.tty != nil && c.hosted != nil:
+		return c.output(c.hosted.writer(c.tty.File), data)
 	case k == protocol.KindTTYOutput && c.tty != nil:
 		return c.output(c.tty.File, data)
 	case k == protocol.KindTTYModes && c.tty != nil:

@@ -119,7 +119,9 @@ func (c *caller) importLink(ctx context.Context, e linkState) (each func(take fu
 	err error) {
 	stream := resume.Inherit(e.Received)
 	c.request, c.forwarder, c.conn = &api.ExecRequest{Token: e.Token}, true, resumableLink{stream}
-	c.opened.Store(true)
+	if c.opened.Store(true); c.saved != nil {
+		stream.Record(c.saved)
+	}
 	opening, stop := context.WithTimeout(ctx, startTimeout)
 	defer stop()
 	if err := c.reconnect(opening, stream); err != nil {
@@ -130,10 +132,11 @@ func (c *caller) importLink(ctx context.Context, e linkState) (each func(take fu
 		defer keeping.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
+		defer func() { _ = stream.Close() }() // before its journal is closed
 		context.AfterFunc(ctx, func() { _ = stream.Close() })
 		keeping.Go(func() { c.keepConnected(ctx, stream) })
-		for {
-			k, data, err := c.conn.next()
+		for next := c.frames(); ; {
+			k, data, _, err := next()
 			if err != nil || k == protocol.KindClosed || k == protocol.KindError || !take(k, data) {
 				return k == protocol.KindClosed
 			}

@@ -64,6 +64,7 @@ func (c *caller) link() link {
 func (c *caller) handleMigration(data []byte) bool {
 	var ev migrationEvent
 	f := &c.migration
+	c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
 	switch wire.Decode(data, &ev); {
 	case ev.Type == eventBegin && f.end == nil && c.opts.Surrogate:
 		f.end = make(chan func(), 1)
@@ -116,6 +117,9 @@ func (c *caller) relink(ev migrationEvent) {
 	f, next := &c.migration, resumableLink{&resume.Stream{}}
 	_ = c.link().Close()
 	f.reconnector.Wait()
+	if c.saved != nil {
+		next.Stream = c.saved.NewStream()
+	}
 	f.mu.Lock()
 	c.conn = next
 	f.mu.Unlock()
@@ -127,7 +131,7 @@ func (c *caller) relink(ev migrationEvent) {
 	c.credit.Rebase()
 	unread := f.unread
 	f.returning = ev.Type == eventReturned
-	c.self.record(func(p *protocol.Progress) { p.Sent, p.Busy = 0, p.Busy+1 })
+	c.self.record(func(p *protocol.Progress) { p.Busy++ })
 	if ev.Type == eventReturned {
 		unread = nil
 		c.credit.Close()
@@ -206,11 +210,11 @@ func (h *hostedCaller) output(k protocol.Kind, data []byte) (event, bool) {
 	stream := map[protocol.Kind]int{protocol.KindStdout: 1, protocol.KindStderr: 2}[k]
 	if len(data) == 0 {
 		if isPipeOrSocket(h.files[stream]) {
-			h.closeStream(h.host.journals.store, stream)
+			h.closeStreams(stream)
 		}
 		return event{}, false
 	}
-	_, err := h.writer(stream).Write(data)
+	_, err := h.writer(h.files[stream]).Write(data)
 	switch told := &h.brokenPipe[stream]; {
 	case err == nil:
 	case !errors.Is(err, unix.EPIPE):

@@ -127,6 +127,20 @@ func (d *Daemon) Close() {
 	d.procs.hangups.close()
 }
 
+// PrepareExit must be called before the process exits without Close. It stops the writes that the next rexecd could
+// not complete, and waits briefly for those in progress. The caller of a slower write ends with an error.
+func (d *Daemon) PrepareExit() {
+	stopped := make(chan struct{})
+	go func() { // ends with the process
+		d.journals.calls.Lock()
+		close(stopped)
+	}()
+	select {
+	case <-stopped:
+	case <-time.After(protocol.GraceTimeout):
+	}
+}
+
 // Serve accepts connections until ctx ends or PID 1 exits. PID 1 keeps the socket open, so clients wait while rexecd
 // restarts.
 func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
@@ -145,12 +159,8 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	if err := d.runner.recoverCommands(keep); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	if d.journals.store, err = keeper.NewShelf(); err != nil {
+	if err := d.callers.recoverCallers(keep); err != nil {
 		return errors.Join(err, l.Close())
-	}
-	if err := keep.Replace("callers", d.journals.store, d.callers.recoverJournal); err != nil {
-		d.log.Warn("cannot store caller journals; local users' commands will not survive a rexecd crash",
-			"op", "rexec", "err", err)
 	}
 	keep.AddProbe(func(context.Context) { d.callers.lookup(0) }) // takes the lock that all components share
 	d.tasks.Go(func() {

@@ -123,7 +123,7 @@
 //     command.wmu.
 //   - intermediate.mu is acquired before the lock of Places, which is acquired before handlers.mu.
 //   - guestLease.mu is acquired before handlers.mu.
-//   - journal.mu is acquired after handlers.mu.
+//   - The locks of package persist are acquired after handlers.mu.
 //
 // The locks in the first two items are never held while blocking, except for up to controlTimeout to notify the other
 // daemon.

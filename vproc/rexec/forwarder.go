@@ -44,7 +44,7 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 	j, err := h.host.journals.create(protocol.CallerInfo{PID: h.PID, Name: h.Name, User: h.User, Forwarder: true,
 		Migrated: moved,
 		Streams:  [3]bool{moved && h.tty != nil, outputs&protocol.HeldStdout != 0, outputs&protocol.HeldStderr != 0}},
-		protocol.Progress{Node: e.Node, Token: [protocol.TokenSize]byte(e.Token), Received: e.Received},
+		nil, protocol.Progress{Node: e.Node, Token: [protocol.TokenSize]byte(e.Token), Received: e.Received},
 		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
 	if err == nil {
 		err = h.host.forwarders.start(j, func(pass func()) { h.host.tasks.Go(pass) })
@@ -67,10 +67,15 @@ type forwarderSet struct {
 
 // start connects an output forwarder and passes its main loop to begin. It takes ownership of the journal.
 func (set *forwarderSet) start(j *journal, begin func(work func())) error {
-	s := newCaller(&Options{Node: j.progress.Node, Argv: []string{j.Name}})
+	at := j.state.Progress()
+	s := newCaller(&Options{Node: at.Node, Argv: []string{j.Name}})
 	h := &outputForwarder{currentProcess{s}, j, set}
-	s.self = h
-	each, err := s.importLink(set.ctx, linkState{Token: j.progress.Token[:], Received: j.progress.Received})
+	s.self, s.saved = h, j.state
+	if !j.state.Settle(j.files) {
+		set.log.Warn("rexecd was killed during a write; some output of a command's descendants may be repeated",
+			"op", "rexec", "pid", j.PID)
+	}
+	each, err := s.importLink(set.ctx, linkState{Token: at.Token[:], Received: at.Received})
 	if err != nil {
 		h.end()
 		return err
@@ -85,7 +90,7 @@ func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 		delete(set.active, h)
 		set.mu.Unlock()
 		if h.end(); !whole && j.Migrated && !set.closing() {
-			set.childEvent(j.PID, childrenLost(j.progress.Node))
+			set.childEvent(j.PID, childrenLost(at.Node))
 		}
 	})
 	return nil
@@ -105,9 +110,17 @@ func (f *outputForwarder) dial(ctx context.Context) (c *api.Client, err error) {
 
 func (f *outputForwarder) record(change func(*protocol.Progress)) { f.journal.record(change) }
 
-// handleFrame handles a frame and reports whether to continue. A restarted rexecd may handle the same frame again.
+// handleFrame handles a frame and reports whether to continue.
 func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
-	defer f.record(func(p *protocol.Progress) { p.Received = f.conn.(resumableLink).Received() })
+	err := f.forward(k, data)
+	if err != nil && f.set.closing() { // the next rexecd writes the rest
+		return false
+	}
+	f.state.Handled(func(*protocol.Progress) {})
+	return err == nil || f.Migrated // if the reader is gone, closing the link notifies the writers
+}
+
+func (f *outputForwarder) forward(k protocol.Kind, data []byte) error {
 	if ev, is := decodeChild(data); is && k == protocol.KindChild && f.Migrated {
 		var g sync.WaitGroup // this thread has the user's credentials
 		g.Go(func() { f.set.childEvent(f.PID, ev) })
@@ -115,13 +128,13 @@ func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
 	}
 	stream, is := map[protocol.Kind]int{protocol.KindTTYOutput: 0, protocol.KindStdout: 1, protocol.KindStderr: 2}[k]
 	if !is {
-		return true
+		return nil
 	} else if len(data) == 0 { // pass EOF on to the local reader
-		f.closeStream(f.set.journals.store, stream)
-		return true
+		f.closeStreams(stream)
+		return nil
 	}
-	_, err := interruptible{f.files[stream], f.set.closing}.Write(data)
-	return err == nil || f.Migrated // if the reader is gone, closing the link notifies the writers
+	_, err := interruptible{f.files[stream], f.set.closing, f.state}.Write(data)
+	return err
 }
 
 // signal forwards a terminal signal to the children that a process left on its previous nodes.

@@ -60,14 +60,14 @@ type callerHost struct {
 }
 
 // start runs the caller for a new or recovered surrogate. conn may be nil.
-func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
+func (ch *callerHost) start(j *journal, known [][]byte, conn net.Conn) {
 	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
 		dead: make(chan struct{})}
 	ch.mu.Lock()
 	ch.byPID[j.PID] = h
 	ch.mu.Unlock()
 	ch.tasks.Go(func() {
-		if err := h.serve(request, conn); err != nil {
+		if err := h.serve(conn); err != nil {
 			ch.log.Error("cannot host a surrogate's caller; killing the surrogate",
 				"op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
@@ -102,14 +102,13 @@ func (h *hostedCaller) placedOn(node id.Node) bool {
 
 // location returns the node of the command, and whether it has the surrogate's PID there.
 func (h *hostedCaller) location() (_ id.Node, placed bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.progress.Node, h.progress.Placed
+	p := h.state.Progress()
+	return p.Node, p.Placed
 }
 
 // serve returns when the surrogate has ended or is released.
-func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error) {
-	stream := resume.Continue(h.progress.Received, h.progress.Sent)
+func (h *hostedCaller) serve(conn net.Conn) (err error) {
+	stream := h.state.Stream()
 	if conn != nil {
 		_ = stream.Attach(conn, 0) // cannot fail, since nothing was sent
 	}
@@ -123,10 +122,14 @@ func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error
 		if len(h.kept) > 0 {
 			h.p.BeforeDeath(h.killCommandFirst)
 		}
-		h.makeCaller(request, stream)
+		h.makeCaller(stream)
 	}
 	if close(h.ready); err != nil {
 		return err
+	}
+	if ws, finished := h.state.Finished(); finished {
+		h.exit(ws)
+		return nil
 	}
 	status, err := h.runCaller()
 	if poll.Closed(h.dead) {
@@ -139,14 +142,22 @@ func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error
 		h.p.Release()
 		return nil
 	case err != nil && !poll.Closed(h.p.Done()):
-		h.asUser(func() { _, _ = io.WriteString(h.writer(2), h.errorLine(status, err)) })
+		stderr := interruptible{file: h.files[2], giveUp: h.ending}
+		h.asUser(func() { _, _ = io.WriteString(stderr, h.errorLine(status, err)) })
 		if h.Migrated {
 			status.Signal = unix.SIGKILL
 		}
 	}
-	h.drop()
-	h.host.deliverUsage(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
+	h.exit(status.wait())
 	return nil
+}
+
+// exit ends the surrogate. The journal stays until then, or else a crash would leave the surrogate waiting forever.
+func (h *hostedCaller) exit(ws unix.WaitStatus) {
+	h.state.Finish(ws)
+	h.closeStreams(0, 1, 2)
+	h.host.deliverUsage(h.PID, ws, h.state.Progress().Used, func() { h.p.Exit(ws) })
+	h.drop()
 }
 
 // surrogateEnded delays the parent until System V IPC has cleaned up. That requires the command to exit, which
@@ -156,15 +167,19 @@ func (h *hostedCaller) surrogateEnded() {
 	h.host.cleanUpIPC(h.PID)
 }
 
-func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
-	at := h.progress
-	o := &Options{Node: at.Node, Argv: []string{h.Name}, Surrogate: true, Stdout: h.writer(1), Stderr: h.writer(2)}
+func (h *hostedCaller) makeCaller(stream *resume.Stream) {
+	at := h.state.Progress()
+	o := &Options{Node: at.Node, Argv: []string{h.Name}, Surrogate: true,
+		Stdout: h.writer(h.files[1]), Stderr: h.writer(h.files[2])}
 	if h.Streams[0] {
 		o.Stdin = h.files[0]
 	}
 	s := newCaller(o)
 	h.caller, s.self, s.hosted, s.stdout, s.stderr = s, h, h, h.files[1], h.files[2]
-	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), resumableLink{stream}
+	s.request, s.conn, s.saved = &api.ExecRequest{Token: at.Token[:]}, resumableLink{stream}, h.state
+	if h.opening != nil && !at.Opened {
+		s.request = h.opening
+	}
 	s.ignored = map[unix.Signal]bool{}
 	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
 		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
@@ -187,13 +202,15 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 		s.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
 		hasRun := h.Migrated || at.Received > 0 // otherwise another process, such as a pager, has changed the modes
 		s.tty.Inherited, s.tty.Changed = h.Migrated, hasRun && *modes != s.tty.Original
+		s.tty.Journal = h.state
 		s.confirmTTY(h.TTY.Files, true)
 	}
 }
 
 // runCaller runs the caller until the command, the surrogate or the daemon ends.
 func (h *hostedCaller) runCaller() (ExitStatus, error) {
-	if h.progress.Torn() {
+	if p := h.state.Progress(); p.Torn() || !h.state.Settle(h.files) {
+		h.killCommand()
 		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
 			"rexecd exited while forwarding input or output of %s; data may be lost", h.Name)
 	}
@@ -300,34 +317,10 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 
 func (h *hostedCaller) asUser(f func()) { h.host.asUser(h.done, h.User, f) }
 
-// writer returns a writer for a standard stream.
-func (h *hostedCaller) writer(stream int) io.Writer {
-	return interruptible{h.files[stream], func() bool { return poll.Closed(h.done) }}
-}
+// writer returns a writer for the data of frames.
+func (h *hostedCaller) writer(f *os.File) io.Writer { return interruptible{f, h.ending, h.state} }
 
-// interruptible writes to a shared file without changing its flags. It abandons an interrupted write if giveUp returns
-// true.
-type interruptible struct {
-	*os.File
-	giveUp func() bool
-}
-
-func (w interruptible) Write(b []byte) (written int, err error) {
-	err = sys.Control(w.File, func(fd int) error {
-		for {
-			n, err := unix.Write(fd, b[written:])
-			if errors.Is(err, unix.EAGAIN) {
-				_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, -1)
-			}
-			if written += max(n, 0); written == len(b) || err != nil && !errors.Is(err, unix.EINTR) {
-				return err
-			} else if w.giveUp() {
-				return unix.EINTR
-			}
-		}
-	})
-	return written, err
-}
+func (h *hostedCaller) ending() bool { return poll.Closed(h.done) }
 
 // release ends the caller and releases the surrogate, for a process that is returning home. The journal still holds
 // the standard streams, and must be dropped afterwards.

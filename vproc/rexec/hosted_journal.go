@@ -2,72 +2,71 @@ package rexec
 
 import (
 	"cmp"
-	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/inject"
-	"ssi/vproc/internal/poll"
-	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
-	"ssi/vproc/surrogate"
 )
 
 // restoreProgress initializes a new caller from a journal.
 func (c *caller) restoreProgress(p protocol.Progress) {
 	c.opened.Store(p.Opened)
-	c.placed, c.number, c.before = p.Placed, p.Number, p
+	c.placed, c.number = p.Placed, p.Number
 	c.credit.Restore(p)
 }
 
-// recordFrame records that receive has handled a frame. The final frame stays marked as in progress.
-func (c *caller) recordFrame(k protocol.Kind) {
-	c.self.record(func(p *protocol.Progress) {
-		if k != protocol.KindExit && k != protocol.KindError {
-			p.Busy--
+// recordFrame records that receive has handled a frame.
+func (c *caller) recordFrame(k protocol.Kind, data []byte) {
+	c.saved.Handled(func(p *protocol.Progress) {
+		if k == protocol.KindClosed && len(data) == 1 { // the next rexecd cannot tell whether a forwarder has started
+			p.Busy++
 		}
-		p.Node, p.Token, p.Migrating = c.opts.Node, [protocol.TokenSize]byte(c.request.Token),
-			c.migration.end != nil || c.migration.returning
-		p.Received, p.Opened, p.Placed = c.link().(resumableLink).Received(), c.opened.Load(), p.Placed ||
-			k == protocol.KindPlaced
+		p.Node, p.Token, p.Opened = c.opts.Node, [protocol.TokenSize]byte(c.request.Token), c.opened.Load()
+		p.Migrating = c.migration.end != nil || c.migration.returning
+		p.Placed, p.Wanted = p.Placed || k == protocol.KindPlaced, p.Wanted || k == protocol.KindWanted
 		p.Window, p.Consumed, p.Base = c.credit.Counts()
 	})
 }
 
-// journal is the state of a hosted caller that survives a restart of rexecd.
+// journal is the state of a hosted caller that survives a restart of rexecd. It has two sets of stored files, because
+// release e6d5524d must be able to read the first.
 type journal struct {
 	departed bool // this rexecd, not an earlier one, migrated the process from here
 
 	protocol.CallerInfo
-	memfd *os.File // the Progress, then the CallerInfo as JSON
+	memfd *os.File // a summary of state, then the CallerInfo as JSON
 	pidfd *os.File
 	files [3]*os.File // the standard streams; /dev/null for those that the command lacks
 	box   *keeper.Box
 
-	dropped sync.Once
+	state    *persist.Caller
+	opening  *api.ExecRequest // nil unless the caller started its command
+	stateBox *keeper.Box      // has memfd, as a key, and the files of state
 
-	mu       sync.Mutex // leaf lock
-	progress protocol.Progress
+	dropped sync.Once
 }
 
 // journalStore creates journals, and keeps their descriptors where a restarted rexecd finds them.
 type journalStore struct {
-	store *keeper.Shelf // set by Daemon.Serve
+	store, states *keeper.Shelf // set by recoverCallers
+	calls         sync.RWMutex  // see persist.CallerConfig
 }
 
 // createFor creates the journal for a frozen process that is about to become a surrogate.
-func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (*journal,
-	error) {
-	j, err := js.create(c, first, func(stream int) (*os.File, error) {
+func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, opening *api.ExecRequest,
+	first protocol.Progress) (*journal, error) {
+	j, err := js.create(c, opening, first, func(stream int) (*os.File, error) {
 		fd, err := p.File(stream)
 		return os.NewFile(uintptr(fd), "surrogate stream"), err
 	})
@@ -78,9 +77,9 @@ func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, firs
 }
 
 // create creates a journal with the streams that open returns.
-func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress,
+func (js *journalStore) create(c protocol.CallerInfo, opening *api.ExecRequest, first protocol.Progress,
 	open func(stream int) (*os.File, error)) (*journal, error) {
-	j := &journal{CallerInfo: c, progress: first}
+	j := &journal{CallerInfo: c, opening: opening}
 	text, err := json.Marshal(c)
 	if err == nil {
 		j.memfd, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
@@ -96,7 +95,7 @@ func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress,
 		err = cmp.Or(err, failed)
 	}
 	if err == nil {
-		j.box, err = js.store.Put(j.all()...)
+		err = js.keep(j, first, nil)
 	}
 	if err != nil {
 		stdio.CloseAll(j.all()...)
@@ -105,28 +104,52 @@ func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress,
 	return j, nil
 }
 
-// closeStream replaces a stream with /dev/null.
-func (j *journal) closeStream(store *keeper.Shelf, stream int) {
-	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+// keep gives a journal its state and stores its files. The state comes from a previous rexecd's files if they are
+// usable, and otherwise starts at p.
+func (js *journalStore) keep(j *journal, p protocol.Progress, state []*os.File) (err error) {
+	config := persist.CallerConfig{Calls: &js.calls,
+		Publish: func(p protocol.Progress) {
+			_, _ = j.memfd.WriteAt(wire.Append(nil, p), 0) // cannot fail: the page is allocated
+		},
+		Store: func(files []*os.File) (err error) {
+			if files = append([]*os.File{j.memfd}, files...); j.stateBox != nil {
+				return j.stateBox.Replace(files...)
+			}
+			j.stateBox, err = js.states.Put(files...)
+			return err
+		}}
+	var request []byte
+	if len(state) > 0 {
+		j.state, request, _ = persist.OpenCaller(config, state, p) // p is torn if it is not sufficient
+	}
+	if j.state != nil {
+		_ = json.Unmarshal(request, &j.opening) // without it, a command that has not started fails
+	} else if request, err = json.Marshal(j.opening); err == nil {
+		j.state, err = persist.CreateCaller(config, p, request)
+	}
 	if err != nil {
-		return
+		return err
 	}
-	_ = j.files[stream].Close()
-	j.files[stream] = null
-	if box, err := store.Put(j.all()...); err == nil {
-		j.box.Drop()
-		j.box = box
+	if j.box, err = js.store.Put(j.all()...); err != nil {
+		j.state.Close()
+		j.stateBox.Drop()
 	}
+	return err
+}
+
+// closeStreams replaces streams with /dev/null. If that fails, they stay open until the journal is dropped.
+func (j *journal) closeStreams(streams ...int) {
+	for _, stream := range streams {
+		if null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0); err == nil {
+			_, j.files[stream] = j.files[stream].Close(), null
+		}
+	}
+	_ = j.box.Replace(j.all()...)
 }
 
 func (j *journal) all() []*os.File { return append([]*os.File{j.memfd, j.pidfd}, j.files[:]...) }
 
-func (j *journal) record(change func(*protocol.Progress)) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	change(&j.progress)
-	_, _ = j.memfd.WriteAt(wire.Append(nil, j.progress), 0) // cannot fail: the page is allocated
-}
+func (j *journal) record(change func(*protocol.Progress)) { j.state.Record(change) }
 
 // kill kills the surrogate.
 func (j *journal) kill() {
@@ -138,43 +161,8 @@ func (j *journal) kill() {
 func (j *journal) drop() {
 	j.dropped.Do(func() {
 		j.box.Drop()
+		j.state.Close()
+		j.stateBox.Drop()
 		stdio.CloseAll(j.all()...)
 	})
-}
-
-// recoverJournal resumes the caller or output forwarder in a previous rexecd's journal, if it is still needed.
-func (ch *callerHost) recoverJournal(files []*os.File) {
-	j, size := &journal{}, binary.Size(protocol.Progress{})
-	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
-	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
-		json.Unmarshal(text[size:], &j.CallerInfo) != nil {
-		ch.log.Error("cannot read a surrogate's journal: unsupported format", "op", "rexec", "err", err)
-		stdio.CloseAll(files...)
-		return
-	}
-	j.memfd, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
-	if j.Forwarder {
-		if j.box, err = ch.journals.store.Put(files...); err == nil {
-			// fails only if the command is gone
-			ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) })
-			return
-		}
-	}
-	b := protocol.Session{Caller: j.PID}
-	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
-	poll.Until(ch.ctx, protocol.GraceTimeout, func() bool {
-		return surrogate.Is(int(j.PID)) || migrate.NotSurrogate(b) || protocol.CallerState(b) == protocol.CallerGone
-	})
-	if err == nil && protocol.CallerState(b) != protocol.CallerGone && surrogate.Is(int(j.PID)) {
-		if j.box, err = ch.journals.store.Put(files...); err != nil {
-			ch.log.Error("cannot host a surrogate's caller; killing the surrogate",
-				"op", "rexec", "pid", j.PID, "err", err)
-			j.kill()
-		}
-	}
-	if j.box == nil {
-		stdio.CloseAll(files...)
-		return
-	}
-	ch.start(j, nil, nil, nil)
 }

@@ -74,11 +74,15 @@ func holdsLock(pid, fd int) (bool, error) {
 // kills the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for
 // that: it may be blocked by unread output, and only a living surrogate can reconnect it.
 func (h *hostedCaller) killCommandFirst() {
-	if checkUnlocked(int(h.PID), h.kept...) == nil {
-		return
+	if checkUnlocked(int(h.PID), h.kept...) != nil {
+		h.killCommand()
 	}
+}
+
+// killCommand kills a placed command, and waits until it has ended or its node is declared dead.
+func (h *hostedCaller) killCommand() {
 	for range retry.Until(h.host.ctx, time.Millisecond, 200*time.Millisecond) {
-		if node, placed := h.location(); !placed || h.host.killOn(node, id.PID(h.PID)) {
+		if node, placed := h.location(); !placed || node == h.host.c.Node || h.host.killOn(node, id.PID(h.PID)) {
 			return
 		}
 	}

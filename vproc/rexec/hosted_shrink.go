@@ -89,7 +89,7 @@ func (ch *callerHost) shrink(conn net.Conn) {
 	}
 	_ = conn.SetDeadline(time.Time{})
 	_, _ = conn.Write([]byte{1}) // on failure the caller reconnects
-	ch.start(j, nil, o.Request, conn)
+	ch.start(j, nil, conn)
 }
 
 func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal, err error) {
@@ -118,7 +118,7 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 		program, err = ch.programs.installSurrogate(pid)
 	}
 	if err == nil {
-		j, err = ch.journals.createFor(p, o.Caller,
+		j, err = ch.journals.createFor(p, o.Caller, o.Request,
 			protocol.Progress{Node: o.Request.Node, Token: [protocol.TokenSize]byte(o.Request.Token)})
 	}
 	if err != nil {

@@ -29,7 +29,7 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 	if err != nil {
 		return nil, err
 	}
-	j, err := h.callers.journals.createFor(p, c, first)
+	j, err := h.callers.journals.createFor(p, c, nil, first)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 	}
 	_ = p.Detach() // fails only if the process was killed
 	j.departed = true
-	return func(pending [][]byte) { h.callers.start(j, pending, nil, nil) }, nil
+	return func(pending [][]byte) { h.callers.start(j, pending, nil) }, nil
 }
 
 func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incoming, *Failure) {

@@ -233,7 +233,7 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	defer r.answered()
 	local, err := agree()
 	if err != nil {
-		if !r.reconnecting.Load() {
+		if !r.reconnecting.Load() && !surrogate.Is(int(r.identity.PID)) { // otherwise the caller connects again
 			r.sendClosed()
 		}
 		_ = r.remote.Close()

@@ -25,7 +25,7 @@ func TestDelayedRequests(t *testing.T) {
 		go func() { _, _ = io.Copy(io.Discard, theirs) }()
 		return ours
 	}
-	running, stream := newCommand(), resume.Continue(0, 100) // the caller has confirmed 100 bytes
+	running, stream := newCommand(), confirmedStream(t, 100)
 	table.registerStream(running, stream)
 	if err := stream.Attach(connect(), 100); err != nil {
 		t.Fatal(err)
@@ -45,11 +45,23 @@ func TestDelayedRequests(t *testing.T) {
 // TestNewSessionIsNotProbed checks that a caller has its full time to connect to a new session. A caller
 // outside the PID namespace would otherwise count as gone.
 func TestNewSessionIsNotProbed(t *testing.T) {
-	for _, stream := range []*resume.Stream{{}, resume.Continue(0, 100)} {
+	for _, stream := range []*resume.Stream{{}, resume.Inherit(0)} {
 		before := time.Now()
 		since, lost := stream.Lost()
 		if again, _ := stream.Lost(); !lost || since.Before(before) || !again.Equal(since) {
 			t.Errorf("lost: %v, since %v and then since %v", lost, since, again)
 		}
 	}
+}
+
+// confirmedStream returns a disconnected stream whose peer has confirmed n bytes.
+func confirmedStream(t *testing.T, n uint64) *resume.Stream {
+	t.Helper()
+	stream := resume.Inherit(0)
+	conn, _ := net.Pipe()
+	if err := stream.Attach(conn, n); err != nil {
+		t.Fatal(err)
+	}
+	stream.Detach()
+	return stream
 }

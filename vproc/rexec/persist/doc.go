@@ -8,8 +8,11 @@
 // splice(2), in ways that leave the result in kernel objects: the offset that the kernel stores in the Journal, or the
 // amount of data in a staging pipe. No byte is lost or repeated.
 //
-// The package starts no goroutines. Journal.mu is a leaf lock, apart from the lock of the Shelf. A Journal uses two
-// pages while the command is silent, and at most 3.4 MiB.
+// A Caller is the counterpart on the home node. It holds the frame that is being handled, and the input that the
+// command's node has not confirmed. Some of its files need write(2); Caller.Settle reports a crash inside that call.
+//
+// The package starts no goroutines. Journal.mu and Caller.mu are leaf locks, apart from the lock of the Shelf. A
+// Journal uses two pages while the command is silent, and at most 3.4 MiB. A Caller uses at most 1.3 MiB.
 //
 // The package must never read a Journal with a different layout; change formatVersion with the layout.
 package persist

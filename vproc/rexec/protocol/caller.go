@@ -32,7 +32,7 @@ type Progress struct {
 	Used           usage.Usage // the command's resource usage, once it has exited
 	Number         uint8       // sequence number of the last KindContinue
 
-	Busy      uint8 // number of goroutines that hold data which they have not yet forwarded
+	Busy      uint8 // number of steps in progress that a restarted rexecd cannot complete
 	Migrating bool  // the command is migrating, and may hold such data too
 
 	Window                int32 // this and the next line are the counters of stdio.Credit

@@ -12,25 +12,26 @@ import (
 	"ssi/internal/pty"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
 // SenderConfig connects a Sender to its caller.
 type SenderConfig struct {
-	Reader io.Reader    // the input, or nil if there is none
-	File   *os.File     // Reader, if it is a file
-	Term   *RawTerminal // nil unless the command's stdin and stdout are a terminal
-	Credit *Credit
-	Saved  protocol.Progress // the state from which a restarted rexecd resumes
+	Reader  io.Reader    // the input, or nil if there is none
+	File    *os.File     // Reader, if it is a file
+	Term    *RawTerminal // nil unless the command's stdin and stdout are a terminal
+	Credit  *Credit
+	Journal *persist.Caller // nil unless rexecd runs the caller
 
 	Wanted  chan struct{}   // if not nil, no input is sent until this channel receives a value
 	Closing <-chan struct{} // closed when the caller ends
 
-	Write      func(frame []byte)             // sends a frame to the command
-	Foreground func(*os.File) bool            // reports whether the caller is in a terminal's foreground
-	AsUser     func(func())                   // runs a function with the caller's credentials
-	Record     func(func(*protocol.Progress)) // updates the caller's journal
-	Abandoned  func() bool                    // reports whether other processes may be using the input by now
+	Write      func(b []byte, peeked bool) error // sends a frame; see persist.Caller.SendInput
+	Foreground func(*os.File) bool               // reports whether the caller is in a terminal's foreground
+	AsUser     func(func())                      // runs a function with the caller's credentials
+	Record     func(func(*protocol.Progress))    // updates the caller's journal
+	Abandoned  func() bool                       // reports whether other processes may be using the input by now
 }
 
 // Sender sends a caller's standard input to the command.
@@ -42,6 +43,11 @@ type Sender struct {
 	pipe  *peeker     // set if the input is a pipe whose data can stay there until the command reads it
 	peeks atomic.Bool // pipe is set or not yet determined; for other goroutines
 	Done  chan struct{}
+
+	// The state that the previous rexecd has left.
+	saved     protocol.Progress
+	unsent    []byte
+	unsentEOF bool
 }
 
 const (
@@ -53,6 +59,11 @@ const (
 // NewSender returns a Sender. Call Run to start it.
 func NewSender(c SenderConfig) (*Sender, error) {
 	in := &Sender{SenderConfig: c, Done: make(chan struct{})}
+	if c.Journal != nil {
+		in.saved = c.Journal.Progress()
+		in.unsent, in.unsentEOF = c.Journal.Unsent()
+		c.Credit.reserve(len(in.unsent))
+	}
 	if c.File == nil {
 		return in, nil
 	}
@@ -104,9 +115,10 @@ func (in *Sender) copy() {
 	defer in.rewind()
 	if in.Wanted != nil && !in.tty {
 		<-in.Wanted
-		in.Record(func(p *protocol.Progress) { p.Wanted = !poll.Closed(in.Closing) })
+		in.Record(func(p *protocol.Progress) { p.Wanted = p.Wanted || !poll.Closed(in.Closing) })
 	}
-	if before := in.Saved; before.Ended || before.Peeked > 0 && in.pipe != nil && !in.skip(int(before.Peeked)) {
+	if in.saved.Ended || in.saved.Peeked > 0 && in.pipe != nil && !in.skip(int(in.saved.Peeked)) ||
+		!in.send(protocol.Frame(protocol.KindStdin, in.unsent...), false, in.unsentEOF) {
 		return
 	}
 	buf := make([]byte, protocol.HeadSize+firstBuffer)
@@ -123,26 +135,25 @@ func (in *Sender) copy() {
 		}
 		room := min(n, len(buf)-protocol.HeadSize)
 		look := in.pipe != nil && in.pipe.locked
-		in.Record(func(p *protocol.Progress) { p.Busy++ })
 		got, err := in.get(buf[protocol.HeadSize:protocol.HeadSize+room], look)
 		got = max(got, 0)
 		in.Credit.release(n - got)
-		if got > 0 {
-			protocol.PutHead(buf, protocol.KindStdin, got)
-			in.Write(buf[:protocol.HeadSize+got])
-		}
-		if err != nil {
-			in.Write(protocol.Frame(protocol.KindStdinEOF))
-		}
-		in.Record(func(p *protocol.Progress) {
-			if p.Busy, p.Input, p.Ended = p.Busy-1, p.Input+uint64(got), err != nil; look {
-				p.Peeked = int32(got)
-			}
-		})
-		if look && !in.skip(got) || err != nil {
+		protocol.PutHead(buf, protocol.KindStdin, got)
+		if more := in.send(buf[:protocol.HeadSize+got], look, err != nil); look && !in.skip(got) || !more {
 			return
 		}
 	}
+}
+
+// send sends a KindStdin frame unless it is empty, and then EOF if eof is set. It reports whether more may be sent.
+func (in *Sender) send(frame []byte, peeked, eof bool) bool {
+	if len(frame) > protocol.HeadSize && in.Write(frame, peeked) != nil {
+		return false
+	}
+	if eof {
+		_ = in.Write(protocol.Frame(protocol.KindStdinEOF), false) // the reader notices a lost link
+	}
+	return !eof
 }
 
 // skip waits for the command to read the bytes that were sent, and removes those that it read from the pipe. It
@@ -152,10 +163,9 @@ func (in *Sender) skip(sent int) bool {
 	if in.Abandoned() {
 		return false
 	}
-	in.Record(func(p *protocol.Progress) { p.Busy++ })
-	in.pipe.skip(sent - left)
+	in.pipe.skip(sent-left, in.Journal.Discard)
 	in.pipe.unlock()
-	in.Record(func(p *protocol.Progress) { p.Busy, p.Peeked = p.Busy-1, 0 })
+	in.Record(func(p *protocol.Progress) { p.Peeked = 0 })
 	return !over
 }
 
@@ -192,7 +202,7 @@ func (in *Sender) rewind() {
 		return
 	}
 	if left, _ := in.Credit.drain(); left > 0 && !in.Abandoned() {
-		_, _ = in.File.Seek(-int64(left), io.SeekCurrent)
+		in.Journal.Rewind(func() { _, _ = in.File.Seek(-int64(left), io.SeekCurrent) })
 	}
 }
 
@@ -203,7 +213,7 @@ func (in *Sender) read(b []byte) (int, error) {
 	}
 	n := 0
 	// Other processes share the file's flags, so they must not be changed.
-	err := sys.Control(in.File, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
+	err := sys.Control(in.File, func(fd int) (err error) { n, err = in.Journal.Read(fd, b); return err })
 	switch {
 	case errors.Is(err, unix.EAGAIN): // another process took the input
 		return 0, nil

@@ -11,6 +11,7 @@ import (
 	"ssi/internal/pty"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -25,8 +26,9 @@ type CallerTTY struct {
 	foreground func(*os.File) bool
 	send       func(frame []byte)
 	Original   unix.Termios
-	Wanted     chan struct{} // signaled by KindTTYWanted; capacity 1
-	Inherited  bool          // Original came from the migrated process itself, and is not restored
+	Wanted     chan struct{}   // signaled by KindTTYWanted; capacity 1
+	Inherited  bool            // Original came from the migrated process itself, and is not restored
+	Journal    *persist.Caller // nil unless rexecd runs the caller
 
 	mu      sync.Mutex
 	Changed bool // the command has changed the modes
@@ -67,6 +69,10 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) {
 func (t *CallerTTY) forwardInput() {
 	if !t.foreground(t.File) {
 		return
+	}
+	if t.Journal != nil { // the next rexecd must not continue without this input
+		t.Journal.Record(func(p *protocol.Progress) { p.Busy++ })
+		defer t.Journal.Record(func(p *protocol.Progress) { p.Busy-- })
 	}
 	b := make([]byte, 4<<10)
 	n := 0

@@ -98,6 +98,13 @@ func (c *Credit) acquire(limit int) int {
 	return n
 }
 
+// reserve takes n bytes of credit without waiting.
+func (c *Credit) reserve(n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.sent += uint64(n)
+}
+
 // release returns n bytes of unused credit.
 func (c *Credit) release(n int) {
 	c.mu.Lock()

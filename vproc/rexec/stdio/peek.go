@@ -72,12 +72,12 @@ func (p *peeker) peek(b []byte) (int, error) {
 }
 
 // skip discards the first n bytes of the pipe.
-func (p *peeker) skip(n int) {
+func (p *peeker) skip(n int, read func(fd int, b []byte) (int, error)) {
 	if p.discard == nil {
 		p.discard = make([]byte, exactWindow)
 	}
 	for n > 0 {
-		got, err := sys.Read(p.from, p.discard[:min(n, len(p.discard))])
+		got, err := read(p.from, p.discard[:min(n, len(p.discard))])
 		if err != nil || got == 0 { // another process took the data
 			return
 		}
