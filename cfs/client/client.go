@@ -98,6 +98,7 @@ type Client struct {
 	rootOpened chan struct{}        // closed when openRoot has returned
 	deadlocked map[uint32]time.Time // when breakDeadlocks last failed a page fault of a thread
 	changeLog
+	trimState
 
 	inodes  map[uint64]*inode
 	handles map[rpc.Handle]*inode

@@ -168,7 +168,10 @@ func (q *request) find(d *inode, name string) (*inode, unix.Errno) {
 	}
 	for range 3 {
 		found, known := d.dir.names[name]
-		if n := q.handles[found.file]; n != nil && n.hasAttr() || found.file == "" && (known || d.dir.complete) {
+		if n := q.handles[found.file]; n != nil && n.hasAttr() {
+			n.lastUsed = q.inodesCreated
+			return n, 0
+		} else if found.file == "" && (known || d.dir.complete) {
 			return n, 0
 		}
 		var e unix.Errno

@@ -23,8 +23,10 @@ type inode struct {
 	gone     bool    // the inode no longer exists on the server
 	linkable bool    // created with O_TMPFILE and never linked
 	dir      *directory
+	lastUsed uint64 // a value of Client.inodesCreated
 
 	token        token.Mode
+	hadToken     bool // a token has been given up or reduced
 	fresh        bool // attr and the directory entries are valid under the token
 	acquiring    bool // an Acquire is in flight
 	refreshing   bool // a request is running refresh
@@ -93,8 +95,10 @@ func (n *inode) withLocation(r *rpc.Request) *rpc.Request {
 func (c *Client) getInode(h rpc.Handle) *inode {
 	n := c.handles[h]
 	if n != nil {
+		n.lastUsed = c.inodesCreated
 		return n
 	}
+	c.trimIdle()
 	// Busy inodes move to the back, so two attempts per new inode keep the list short.
 	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
 		old := c.idle.Front()
@@ -102,7 +106,7 @@ func (c *Client) getInode(h rpc.Handle) *inode {
 			c.idle.MoveToBack(old)
 		}
 	}
-	n = &inode{handle: h}
+	n = &inode{handle: h, lastUsed: c.inodesCreated}
 	if rpc.Type(h) == unix.S_IFDIR {
 		n.dir = &directory{names: map[string]dentry{}}
 	}
@@ -113,7 +117,7 @@ func (c *Client) getInode(h rpc.Handle) *inode {
 // updateIdle adds n to the idle list, removes it from the list, or drops it. It is called when the kernel learns or
 // forgets n, and when a request unpins it.
 func (c *Client) updateIdle(n *inode) {
-	switch {
+	switch n.lastUsed = c.inodesCreated; {
 	case c.handles[n.handle] != n:
 	case n.lookups > 0:
 		if n.idle != nil {

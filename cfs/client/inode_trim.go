@@ -1,0 +1,34 @@
+package client
+
+import (
+	"container/list"
+
+	"ssi/cfs/token"
+)
+
+// trimAge is the number of inodes that must have been created since the last use of an inode before trimIdle drops it.
+const trimAge = 512
+
+// trimState is the position of trimIdle.
+type trimState struct {
+	inodesCreated uint64
+	trimNext      *list.Element // in Client.idle, unless it has been removed
+}
+
+// trimIdle drops idle inodes that have lost their token. Most were removed by another node, which this client is not
+// told. It is called for each new inode, and examines only a few.
+func (c *Client) trimIdle() {
+	c.inodesCreated++
+	for i := 0; i < 4 && c.idle.Len() > trimAge; i++ {
+		e := c.trimNext
+		if e == nil {
+			e = c.idle.Front()
+		}
+		c.trimNext = e.Next()
+		n := e.Value.(*inode)
+		if n.hadToken && n.token == token.None && c.inodesCreated-n.lastUsed > trimAge && n.pending == 0 &&
+			n.err == 0 && n.idle == e && c.handles[n.handle] == n {
+			c.dropInode(n)
+		}
+	}
+}

@@ -1,0 +1,38 @@
+package client
+
+import (
+	"fmt"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+// Files that other nodes keep replacing must not fill the cache, and their removal must spare all other inodes.
+func TestRevokedInodesAreDropped(t *testing.T) {
+	c := &Client{handles: map[rpc.Handle]*inode{}}
+	revoked := func(name string) *inode {
+		n := c.getInode(rpc.Handle(name))
+		n.token = token.Read
+		c.downgrade(n, token.None)
+		return n
+	}
+	cached, pinned, failed, used, known := revoked("cached"), revoked("pinned"), revoked("failed"), revoked("used"),
+		revoked("known")
+	cached.token, pinned.pins, failed.err, known.lookups = token.Read, 1, unix.EIO, 1
+	c.updateIdle(known)
+	for i := range 20 * trimAge {
+		revoked(fmt.Sprint("file", i))
+		c.getInode(used.handle)
+	}
+	if len(c.handles) > 2*trimAge {
+		t.Errorf("%d inodes are cached", len(c.handles))
+	}
+	for _, n := range []*inode{cached, pinned, failed, used, known} {
+		if c.handles[n.handle] != n {
+			t.Errorf("the %s inode was dropped", n.handle)
+		}
+	}
+}
