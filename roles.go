@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"ssi/applet"
 	"ssi/cfs"
@@ -116,16 +117,23 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 func lasting(name, short string, run func() int) applet.Entry {
 	return role(name, short, nothing, func([]string) int {
 		_ = sys.CalmMonitor() // it works without
-		saveStacks(name)
+		prepareDaemon(name)
 		return run()
 	})
 }
 
-// saveStacks keeps the goroutine stacks of a crash, if PID 1 has started this process.
-func saveStacks(daemon string) {
-	if os.Getenv(keeper.FDEnv) != "" {
-		_ = keeper.SaveStacks(daemon) // they still go to standard error
+// prepareDaemon locks this process in memory and keeps the goroutine stacks of a crash, if PID 1 has started it.
+func prepareDaemon(name string) {
+	if os.Getenv(keeper.FDEnv) == "" {
+		return
 	}
+	_ = keeper.SaveStacks(name) // they still go to standard error
+
+	go func() { // ends with the process, or at once in a container that may not lock memory
+		for sys.LockMemory() == nil {
+			time.Sleep(keeper.HeartbeatInterval)
+		}
+	}()
 }
 
 // runInit is the role init.
@@ -168,6 +176,6 @@ func runCFS() int {
 
 // runSpawn is the role spawn.
 func runSpawn(log *slog.Logger, stateDir string) int {
-	saveStacks("spawn")
+	prepareDaemon("spawn")
 	return spawn.Run(log, vproc.PrepareUsers(log, stateDir))
 }

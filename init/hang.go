@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/whole"
 )
 
@@ -79,6 +80,7 @@ func (d *initd) checkHangs(now time.Time) {
 		return
 	}
 	d.hangCheck = now.Add(keeper.HeartbeatInterval)
+	_ = sys.LockMemory() // the checks must continue under memory pressure; a container may refuse
 	var hung []string
 	for _, r := range d.roles {
 		if r.pid == 0 || r.link == nil {

@@ -40,7 +40,7 @@ func ReleaseText() {
 		}
 	}
 	for _, m := range found {
-		_, _, _ = unix.Syscall(unix.SYS_MADVISE, m[0], m[1], unix.MADV_DONTNEED)
+		_, _, _ = unix.Syscall(unix.SYS_MADVISE, m[0], m[1], unix.MADV_DONTNEED_LOCKED)
 	}
 }
 

@@ -74,6 +74,12 @@ func mapArena(f *os.File) (sys.Arena, error) {
 	return b, os.NewSyscallError("mmap", err)
 }
 
+// shrinkArena frees the memory of a large message, if it can.
+func (d *deputy) shrinkArena() {
+	_ = unix.Munlock(d.arena) // MADV_REMOVE refuses locked memory
+	_ = unix.Madvise(d.arena[offMemory+keptMemory:], unix.MADV_REMOVE)
+}
+
 // close kills the process by dropping its lifeline.
 func (d *deputy) close() {
 	if d.box != nil {
@@ -240,7 +246,7 @@ func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
 		j.waiter.tid.Store(int32(d.get(fieldPID)))
 	}
 	if len(j.memory) > keptMemory {
-		defer func() { _ = unix.Madvise(d.arena[offMemory+keptMemory:], unix.MADV_REMOVE) }()
+		defer d.shrinkArena()
 	}
 	for ctx.Err() == nil {
 		_ = d.await(ctx, d.begin(j)) // result covers its death

@@ -63,9 +63,6 @@ func Run(log *slog.Logger) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + readers)
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM, unix.SIGINT)
-	if err := lockMemory(); err != nil {
-		log.Debug("the mount daemon may be swapped out", "op", "mlockall", "err", err)
-	}
 	m := &mounter{log: log, keep: keep}
 	errs := make(chan error, 1)
 	go func() { // ends with the process: a read of /dev/fuse cannot be interrupted
@@ -86,15 +83,6 @@ func Run(log *slog.Logger) int {
 	case <-stop:
 		return 0
 	}
-}
-
-// lockMemory keeps in memory what this process has touched, if it has the right
-// to lock as much as it likes: others would fail later, one page at a time.
-func lockMemory() error {
-	if !sys.Can(unix.CAP_IPC_LOCK) {
-		return unix.EPERM
-	}
-	return unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT)
 }
 
 // mounter serves file systems, one after the other.
