@@ -157,13 +157,11 @@ func TestShortLinesDoNotFillPipe(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer closeAll([]*os.File{r, w})
-	for line := range 1000 {
-		if sys.Events(int(w.Fd()), unix.POLLOUT) == 0 {
-			t.Fatalf("the pipe is full after %d lines", line)
+	for line := range 4097 { // the last one does not fit
+		c.Received(protocol.Frame(protocol.KindStdout, []byte("a 16-byte line.\n")...))
+		if _, err := c.Write(int(w.Fd())); (err == unix.EAGAIN) != (line == 4096) {
+			t.Fatalf("line %d: %v", line, err)
 		}
-		c.Received(protocol.Frame(protocol.KindStdout, []byte("a short line\n")...))
-		_, err := c.Write(int(w.Fd()))
-		testkit.Must(t, err)
 		c.Handled(func(*protocol.Progress) {})
 	}
 }

@@ -2,8 +2,8 @@ package persist
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 
@@ -50,18 +50,40 @@ func (s *callerState) complete(d direction, n int, eof bool) {
 // transfer reads or writes once. b is part of mem.
 func (c *Caller) transfer(d direction, fd int, b []byte, discard bool) (n int, err error) {
 	offset, _ := unix.Seek(fd, 0, io.SeekCurrent)
+	if offset >= 0 { // splice(2) does not lock an offset that other processes share
+		return c.call(d, fd, b, discard, offset)
+	}
+	kind := statOf(fd).Mode & unix.S_IFMT
 	switch err = unix.EINVAL; {
-	case offset >= 0: // splice(2) does not lock an offset that other processes share
+	case !spliceable(d, fd, kind):
 	case d == reading:
 		n, err = c.spliceIn(fd, len(b), discard)
-	case !needsWrite(fd, len(b)):
-		n, err = c.spliceOut(fd, b)
+	case kind == unix.S_IFIFO && len(b) <= sys.PipeBuffer/2 && sys.Unread(fd) > 0:
+		return c.appendToPipe(fd, b)
 	default:
-		err = cmp.Or(awaitRoom(fd), err) // so that the call does not block
+		n, err = c.spliceOut(fd, b)
 	}
 	if n > 0 || !errors.Is(err, unix.EINVAL) {
 		return n, err
 	}
+	return c.call(d, fd, b, discard, offset)
+}
+
+// appendToPipe writes a few bytes to a pipe that has data. splice(2) never appends to a buffer, so 16 short lines
+// would fill the pipe. It fails with EAGAIN rather than wait inside the call.
+func (c *Caller) appendToPipe(fd int, b []byte) (int, error) {
+	if sys.Events(fd, unix.POLLOUT) == 0 { // the last buffer may still have room
+		own, err := unix.Open(fmt.Sprint("/proc/self/fd/", fd), unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		if err == nil {
+			defer func() { _ = unix.Close(own) }()
+			fd = own
+		}
+	}
+	return c.call(writing, fd, b, false, -1)
+}
+
+// call makes a transfer byCall.
+func (c *Caller) call(d direction, fd int, b []byte, discard bool, offset int64) (n int, err error) {
 	c.config.Calls.RLock()
 	defer c.config.Calls.RUnlock()
 	c.update(func(s *callerState) { s.transfers[d] = transfer{method: byCall, discard: discard, offset: offset} })
@@ -74,15 +96,17 @@ func (c *Caller) transfer(d direction, fd int, b []byte, discard bool) (n int, e
 	return max(n, 0), err
 }
 
-// needsWrite reports whether fd is a pipe that splice(2) would treat differently from write(2). splice makes no
-// packets, and it never appends to a buffer, so 16 short lines would fill the pipe.
-func needsWrite(fd, size int) bool {
-	if statOf(fd).Mode&unix.S_IFMT != unix.S_IFIFO {
-		return false
+// spliceable reports whether splice(2) treats a file without an offset as read(2) or write(2) does. It does not keep
+// message boundaries, it stops at TCP's urgent mark, and it reads a FUSE stream through the page cache.
+func spliceable(d direction, fd int, kind uint16) bool {
+	if kind == unix.S_IFSOCK {
+		domain, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
+		socketType, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+		return socketType == unix.SOCK_STREAM && (d == writing || domain == unix.AF_UNIX)
 	}
 	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
-	return flags&unix.O_ACCMODE != unix.O_RDONLY &&
-		(flags&unix.O_DIRECT != 0 || size <= sys.PipeBuffer/2 && sys.Unread(fd) > 0)
+	return (kind == unix.S_IFIFO || kind == unix.S_IFCHR) && flags&unix.O_DIRECT == 0 &&
+		(d == reading || flags&unix.O_ACCMODE != unix.O_RDONLY)
 }
 
 // statOf returns the cached type of a file, which is zero after an error.
