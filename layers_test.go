@@ -58,8 +58,8 @@ vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where proc
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
-vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/internal/poll                                  # waits for channels, descriptors and processes
+vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/rexec/protocol                                 # messages of remote execution and migration
 vproc/rexec/persist                                  # the state of remote commands that survives rexecd
 vproc/rexec/stdio                                    # standard streams and terminals of remote commands

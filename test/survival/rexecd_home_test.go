@@ -42,19 +42,21 @@ while select.select([], [w], [], 0)[1]: time.sleep(0.02)'
 	}
 }
 
-// TestRexecdKilledBetweenCommands kills rexecd on the home node while short commands start and exit.
+// TestRexecdKilledBetweenCommands kills either rexecd while short commands start and exit. Each runs exactly once.
 func TestRexecdKilledBetweenCommands(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2)
 	jobs := []string{"a", "b", "c"}
 	for _, name := range jobs {
 		c.StartJob(1, name, `n=0; until [ -e /run/enough ]; do n=$((n + 1))
-			got=$(echo $n | onnode 2 sh -c 'cat; exit 7' || echo $?)
+			got=$(echo $n | onnode 2 sh -c 'mkdir /run/ran.$0; cat; exit 7' $$.$n || echo $?)
 			[ "$(echo $got)" = "$n 7" ] || { echo "command $n: $got"; exit 1; }; : >/run/`+name+`.ok; done`)
 	}
 	for range harness.Rounds(3, 40) {
-		awaitProgress(c, jobs)
-		c.KillDaemon(1, "rexecd")
+		for _, n := range harness.FirstNodes(2) {
+			awaitProgress(c, jobs)
+			c.KillDaemon(n, "rexecd")
+		}
 	}
 	c.Must(1, "touch", "/run/enough")
 	for _, name := range jobs {

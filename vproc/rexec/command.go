@@ -16,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/wire"
@@ -35,10 +36,11 @@ type command struct {
 	io     *stdio.CommandIO
 	p      *process
 
-	locks   reservations
-	journal *persist.Journal // nil if the next rexecd cannot resume the command; set under handlers.mu
-	relayed bool             // it migrated here with Unix sockets, pipes or files that rexecd serves
-	recheck <-chan time.Time // when to call recoverStop; nil unless the command was recovered
+	locks    reservations
+	journal  *persist.Journal // nil if the next rexecd cannot resume the command; set under handlers.mu
+	startBox *keeper.Box      // see storedStart; nil once the command has started
+	relayed  bool             // it migrated here with Unix sockets, pipes or files that rexecd serves
+	recheck  <-chan time.Time // when to call recoverStop; nil unless the command was recovered
 
 	identity     proc.Place     // the identity taken over from the surrogate, or zero
 	committed    chan bool      // if it migrated here: whether the source committed; capacity 1
@@ -97,6 +99,8 @@ func (c *command) start(ctx context.Context) *Failure {
 		c.io.Close()
 		return c.runner.spawnFailure(ctx, c.req.Name(), err)
 	}
+	c.dropStart()
+	c.recordLink()
 	c.p = newProcess(pid, pidfd)
 	c.p.guest, c.p.session = c.from != 0, c.runner.sessions.digest(c)
 	if c.identity.PID != 0 {

@@ -41,6 +41,8 @@ type Places interface {
 	Gone(pid int32)
 	// InUse reports whether any process needs a placeholder.
 	InUse() bool
+	// Started reports whether the previous rexecd let a new process execute its program. It must precede Adopt.
+	Started(pid int32) bool
 	// Adopt takes over the placeholders that the previous rexecd's processes need. Start must follow.
 	Adopt([]standin.Survivor)
 	Start()
@@ -52,9 +54,13 @@ type Places interface {
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.runner.c.Places != nil {
 		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
-		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
+		if c.family.Undo = image.InheritUndo(int(spec.Place.PID)); c.family.Undo != nil {
+			c.dropStart()
+		}
+		c.family.BeforeExec = c.journalBeforeExec
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {
+			c.cancelJournal()
 			c.runner.nodeLink.setPlaced(spec.Place.PID, false)
 		}
 		if !isUnplaceable(err) {
@@ -65,6 +71,7 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 		c.runner.log.Debug("cannot use the caller's PID; the command gets a local PID",
 			"op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
 	}
+	c.dropStart()
 	if err := c.io.UnshareTerminal(); err != nil { // the command gets a session of its own
 		return 0, nil, err
 	}
@@ -89,6 +96,7 @@ func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd
 		if !isUnplaceable(err) {
 			return pid, pidfd, err
 		}
+		c.cancelJournal()
 	}
 	files := c.io.Child[:3:3]
 	if c.io.Term != nil && spec.Place.Session != spec.Place.PID { // stderr may be redirected

@@ -3,6 +3,7 @@ package rexec
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
@@ -21,6 +22,12 @@ import (
 	"ssi/vproc/standin"
 )
 
+// commandsName is the name under which PID 1 keeps the journals and each storedStart.
+const commandsName = "commands"
+
+// errObstacle describes a command that had long started, but whose state cannot be restored.
+var errObstacle = errors.New("its state is incomplete")
+
 // commandInfo is the constant part of a command's journal.
 type commandInfo struct {
 	From     id.Node
@@ -32,15 +39,67 @@ type commandInfo struct {
 	Pipes    [3]uint64
 }
 
-// startJournal lets the next rexecd resume the command, unless the command needs state that ends with this one.
+// journalBeforeExec stores the journal of a placed command before its program can run.
+func (c *command) journalBeforeExec(pidfd *os.File) {
+	place := c.req.Spec.Place
+	c.runner.procs.forgetExits(place.PID)
+	if c.createJournal(place.PID, pidfd, place); !c.storeJournal() {
+		c.dropStart()
+	}
+}
+
+// cancelJournal undoes journalBeforeExec, if that was called.
+func (c *command) cancelJournal() {
+	if c.journal == nil {
+		return
+	}
+	c.dropStart()
+	c.io.CloseJournal()
+	c.runner.mu.Lock()
+	defer c.runner.mu.Unlock()
+	c.journal = nil
+}
+
+// startJournal lets the next rexecd resume a command that is already running.
 func (c *command) startJournal() {
+	c.createJournal(c.p.pid, c.p.pidfd, c.identity)
+	c.recordLink()
+	c.storeJournal()
+}
+
+// recordLink makes the link use the journal, if there is one.
+func (c *command) recordLink() {
+	if c.journal != nil {
+		sent := c.conn.(resumableLink).Record(c.journal)
+		c.journal.Update(func(s *persist.State) { s.Sent = sent })
+	}
+}
+
+// storeJournal reports whether the next rexecd will find a journal.
+func (c *command) storeJournal() bool {
+	if c.journal == nil {
+		return false
+	}
+	err := c.journal.Store(c.runner.store)
+	if err != nil {
+		c.warnNoJournal(err)
+	}
+	return err == nil
+}
+
+func (c *command) warnNoJournal(err error) {
+	c.runner.log.Warn("cannot store a command's journal; it will not survive a rexecd crash",
+		"op", "rexec", "command", c.req.Name(), "err", err)
+}
+
+// createJournal sets c.journal, unless the command needs state that ends with this rexecd.
+func (c *command) createJournal(pid int32, pidfd *os.File, identity proc.Place) {
 	r := c.runner
-	stream, resumable := c.conn.(resumableLink)
-	if !resumable || r.store == nil || c.relayed || c.locks.ended != nil {
+	if _, resumable := c.conn.(resumableLink); !resumable || r.store == nil || c.relayed || c.locks.ended != nil {
 		return
 	}
 	r.mu.Lock()
-	info := commandInfo{From: c.from, PID: c.p.pid, Request: *c.req, Identity: c.identity,
+	info := commandInfo{From: c.from, PID: pid, Request: *c.req, Identity: identity,
 		Migrated: c.committed != nil, Children: c.family.Children, Pipes: c.io.Pipes}
 	r.mu.Unlock()
 	spec := &info.Request.Spec
@@ -48,20 +107,16 @@ func (c *command) startJournal() {
 	var j *persist.Journal
 	description, err := json.Marshal(&info)
 	if err == nil {
-		j, err = c.io.CreateJournal(description, c.p.pidfd)
-	}
-	if err == nil {
-		sent := stream.Record(j)
-		r.mu.Lock()
-		c.journal = j
-		j.Update(func(s *persist.State) { s.Sent, s.Session = sent, c.req.Session })
-		r.mu.Unlock()
-		err = j.Store(r.store)
+		j, err = c.io.CreateJournal(description, pidfd, identity.PID == 0)
 	}
 	if err != nil {
-		r.log.Warn("cannot store a command's journal; it will not survive a rexecd crash",
-			"op", "rexec", "pid", c.p.pid, "err", err)
+		c.warnNoJournal(err)
+		return
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c.journal = j
+	j.Update(func(s *persist.State) { s.Session = c.req.Session })
 }
 
 // noteArrival prevents the recovery of a parent and its ancestors until done is called. A crash kills the copy of an
@@ -92,10 +147,20 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
 	var commands []*command
 	var placed []standin.Survivor
 	resumed, misled := map[int32]bool{}, r.procs.ancestorsOfIntermediates()
-	err = keep.Replace("commands", r.store, func(set []*os.File) {
-		c, err := r.load(set, misled)
-		if err != nil {
+	lost := false // a command may have started, and is not resumed
+	err = keep.EachSet(commandsName, func(set []*os.File) {
+		var c *command
+		var err error
+		if len(set) == 1 {
+			err = r.recoverStart(set[0])
+		} else {
+			c, err = r.load(set, misled)
+		}
+		if err != nil && !errors.Is(err, errNotStarted) {
+			lost = lost || !errors.Is(err, errObstacle)
 			r.log.Warn("cannot resume a command of the previous rexecd", "op", "rexec", "err", err)
+		}
+		if c == nil {
 			stdio.CloseAll(set...)
 			return
 		}
@@ -104,7 +169,13 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
 			placed = append(placed, standin.Survivor{Place: c.identity, Children: c.family.Children})
 		}
 	})
-	if err != nil {
+	for _, c := range commands {
+		r.forgetStart(c.req.Session.Token)
+	}
+	if lost {
+		r.forgetStarts()
+	}
+	if err = errors.Join(err, keep.PutShelf(commandsName, r.store)); err != nil {
 		r.log.Warn("cannot store command journals; commands will not survive a rexecd crash",
 			"op", "rexec", "err", err)
 	}
@@ -136,11 +207,16 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 	}()
 	var info commandInfo
 	state := j.State()
-	switch err := json.Unmarshal(description, &info); {
+	err = json.Unmarshal(description, &info)
+	starting := info.Identity.PID != 0 && !info.Migrated && state.Sent == 0
+	if starting && newProcess(info.PID, j.Files()[persist.Pidfd]).alive() && !r.c.Places.Started(info.PID) {
+		return nil, errNotStarted
+	}
+	switch {
 	case err != nil:
 		return nil, err
 	case state.Obstacle() != "":
-		return nil, errors.New(state.Obstacle())
+		return nil, fmt.Errorf("%w: %s", errObstacle, state.Obstacle())
 	case misled[info.PID]:
 		return nil, errors.New("the surrogate of one of its descendants is lost")
 	}
@@ -233,5 +309,8 @@ func (c *command) recoverExit() {
 func (c *command) serveRecovered() {
 	defer c.runner.dismiss(c)
 	defer c.runner.sessions.unbind(c)
+	if c.identity.PID != 0 && c.committed == nil && c.journal.State().Sent == 0 {
+		c.write(protocol.Frame(protocol.KindPlaced))
+	}
 	c.serve()
 }

@@ -33,6 +33,7 @@ type commandRunner struct {
 	commands  int           // number of running commands
 	shares    commandShares
 
+	starts      map[[protocol.TokenSize]byte]storedStart   // those of the previous rexecd
 	lockHolders map[[protocol.TokenSize]byte]chan struct{} // reservations.ended by endToken
 }
 
@@ -41,12 +42,15 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
 	req, again, err := protocol.ReadOpening(conn)
 	_ = conn.SetReadDeadline(time.Time{})
+	if again != nil {
+		req = r.findStart(from, again)
+	}
 	var f *Failure
 	switch {
 	case err != nil:
 		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
 		f = protocol.Failf(errno.Invalid, r.c.Node, "%w", err)
-	case again != nil:
+	case req == nil:
 		r.awaitLockHolder(again.Session.Token)
 		f = r.sessions.resume(from, *again, conn)
 	default:
@@ -62,7 +66,7 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 	c := r.newCommand(from, req)
 	if req.Session == (protocol.Session{}) {
 		c.conn = newPlainLink(conn)
-	} else if !r.sessions.bind(c, conn) {
+	} else if !r.sessions.bind(c, conn, c.storeStart) {
 		return
 	}
 	defer func() { _ = c.conn.Close() }()
@@ -75,6 +79,7 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 		}
 	}
 	if f != nil {
+		c.dropStart()
 		c.locks.abandon()
 		c.write(f.Frame())
 		c.awaitClose()

@@ -103,6 +103,7 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
+		starts:    map[[protocol.TokenSize]byte]storedStart{},
 		shares:    commandShares{byPeer: map[id.Node]*rate.Shares{}},
 		terminals: stdio.NewTerminalTable(&env.mu), lockHolders: map[[protocol.TokenSize]byte]chan struct{}{}}
 	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{

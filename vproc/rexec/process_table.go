@@ -56,6 +56,15 @@ func (pt *processTable) attach(p *process) {
 	}
 }
 
+// forgetExits discards the reports of earlier processes with the PID of a new one.
+func (pt *processTable) forgetExits(pid int32) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	for found := true; found; {
+		_, found = pt.early.take(pid)
+	}
+}
+
 // has reports whether p is in the table.
 func (pt *processTable) has(p *process) bool {
 	pt.mu.Lock()

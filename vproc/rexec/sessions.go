@@ -48,12 +48,13 @@ func (h *tokenHistory) has(token [protocol.TokenSize]byte) bool {
 }
 
 // bind gives c a resumable link over conn. If the command is already running, the caller missed the reply; bind then
-// resumes that command and returns false.
-func (st *sessionTable) bind(c *command, conn net.Conn) bool {
+// resumes that command and returns false. Otherwise it calls beforeReply.
+func (st *sessionTable) bind(c *command, conn net.Conn, beforeReply func()) bool {
 	b := c.req.Session
 	if s := st.register(c); s != nil {
 		c.attachMu.Lock()
 		defer c.attachMu.Unlock()
+		beforeReply()
 		_, _ = conn.Write(c.openedFrame(0))
 		_ = s.Attach(conn, 0)
 		return true

@@ -30,14 +30,14 @@ func TestDelayedRequests(t *testing.T) {
 	if err := stream.Attach(connect(), 100); err != nil {
 		t.Fatal(err)
 	}
-	if table.bind(newCommand(), connect()) {
+	if table.bind(newCommand(), connect(), func() {}) {
 		t.Error("a running command was started again")
 	}
 	if _, err := stream.Write(protocol.Frame(protocol.KindStdout, 'x')); err != nil {
 		t.Errorf("the request ended the running command: %v", err)
 	}
 	table.unbind(running)
-	if table.bind(newCommand(), connect()) {
+	if table.bind(newCommand(), connect(), func() {}) {
 		t.Error("a finished command was started again")
 	}
 }

@@ -1,6 +1,7 @@
 package standin
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
 )
 
 // storeName is the name of the placeholders' files in PID 1. Change it when sys.Hollow changes incompatibly.
@@ -53,6 +55,20 @@ func (m *Maker) createFiles() (err error) {
 		m.reports, m.toUs, err = os.Pipe()
 	}
 	return err
+}
+
+// Started reports whether the previous daemon told a process to execute its program, after Family.BeforeExec. If so,
+// it waits for the execution. It must be called before Adopt, which kills a process that is still a placeholder.
+func (m *Maker) Started(pid int32) bool {
+	if !isStandIn(int(pid)) {
+		return true
+	}
+	if target, number := m.arena.Last(); target != int(pid) || m.arena.Await(number, 0) == nil {
+		return false // the orders that execute a program never complete
+	}
+	_ = unix.Kill(int(pid), unix.SIGCHLD) // SIGUSR1 may not have been sent, but could now kill the program
+	poll.Until(context.Background(), orderTime, func() bool { return !isStandIn(int(pid)) })
+	return true
 }
 
 // Adopt takes over the placeholders of the previous daemon that the survivors may need, and kills the others.

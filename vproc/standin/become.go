@@ -65,6 +65,8 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Fam
 	for i, t := range tries { // with a slash at its end, only what is there and no directory is ENOTDIR
 		tries[i].kind = sh.order(0, unix.SYS_FACCESSAT, uint64(cwd), sh.text(t.file+"/"), unix.F_OK)
 	}
+	// The status pipe has no reader if the daemon has crashed.
+	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_BLOCK, sh.put(uint64Bytes(1<<(unix.SIGPIPE-1))), 0, 8)
 	sh.order(0, unix.SYS_WRITE, statusFD, sh.text("f"), 1)
 	sh.order(0, unix.SYS_EXIT_GROUP, 127)
 	own, err := unix.FcntlInt(uintptr(p.pidfd), unix.F_DUPFD_CLOEXEC, 0)
@@ -72,6 +74,9 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Fam
 		return nil, err
 	}
 	pidfd := os.NewFile(uintptr(own), "pidfd")
+	if family.BeforeExec != nil {
+		family.BeforeExec(pidfd)
+	}
 	if _, err := m.give(p, sh); err != nil {
 		_ = pidfd.Close()
 		return nil, err

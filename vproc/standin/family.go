@@ -21,6 +21,9 @@ type Family struct {
 	Children []proc.Place
 	// Undo, if not nil, gives the process its SEM_UNDO adjustments just before it executes its program.
 	Undo func(sys.Semop) error
+	// BeforeExec, if not nil, is called when only the execution of the program remains, with the pidfd that Create
+	// will return. See Maker.Started.
+	BeforeExec func(pidfd *os.File)
 }
 
 // settleAll is settle with a family.

@@ -15,8 +15,8 @@ import (
 )
 
 // CreateJournal creates a journal for the command's files, through which all data then passes. It must be called
-// before Start.
-func (c *CommandIO) CreateJournal(description []byte, pidfd *os.File) (j *persist.Journal, err error) {
+// before Start. leader reports whether the command uses Control.
+func (c *CommandIO) CreateJournal(description []byte, pidfd *os.File, leader bool) (j *persist.Journal, err error) {
 	files := persist.Files{persist.Pidfd: pidfd, persist.Stderr: c.Err, persist.Master: c.Terminal()}
 	if c.Term == nil {
 		files[persist.Stdin], files[persist.Stdout] = c.in, c.Out
@@ -30,7 +30,7 @@ func (c *CommandIO) CreateJournal(description []byte, pidfd *os.File) (j *persis
 	if c.TTY != nil {
 		files[persist.Slave], staged = c.TTY.Slave, append(staged, protocol.KindTTYOutput)
 	}
-	if c.Control != nil {
+	if c.Control != nil && leader {
 		if files[persist.Control], err = c.Control.(*net.UnixConn).File(); err != nil {
 			return nil, err
 		}
@@ -49,6 +49,12 @@ func (c *CommandIO) CreateJournal(description []byte, pidfd *os.File) (j *persis
 		c.User.save()
 	}
 	return j, nil
+}
+
+// CloseJournal undoes CreateJournal.
+func (c *CommandIO) CloseJournal() {
+	c.journal.Close()
+	c.journal = nil
 }
 
 // Recover replaces Open and CreateJournal for a command of the previous rexecd.
