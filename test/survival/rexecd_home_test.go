@@ -1,6 +1,7 @@
 package survival_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/test/harness"
@@ -70,5 +71,29 @@ func awaitProgress(c *harness.Cluster, jobs []string) {
 	for _, name := range jobs {
 		c.Must(1, "sh", "-c", `rm -f /run/$0.ok; until [ -e /run/$0.ok ]; do
 			[ ! -s /run/$0 ] || { cat /run/$0; exit 1; }; sleep 0.02; done`, name)
+	}
+}
+
+// TestKilledMeansDead: when wait reports a killed process, it runs nowhere, even if its rexecd has not heard of that.
+func TestKilledMeansDead(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	jobs := map[string]string{"sleep 9008": "onnode 2 sleep 9008 & P=$!",
+		"sleep 9009": "sleep 9009 & P=$!; until pgrep -xf 'sleep 9009'; do sleep 0.01; done; migrate 2 $P"}
+	for command, start := range jobs {
+		name := strings.Fields(command)[1]
+		c.StartJob(1, name, start+"; until [ -e /run/kill.$P ]; do echo $P >/run/pid; sleep 0.05; done; "+
+			"localview kill -9 $P; wait $P || [ $? = 137 ]")
+		c.WaitProcesses(2, command, 1)
+		pid := strings.TrimSpace(c.Must(2, "pgrep", "-xf", command))
+		c.WaitOutput(1, "cat /run/pid", pid)
+		c.Script(1, "onnode 2 true") // the start of the command has been reported
+		resume := c.StopDaemon(2, "rexecd")
+		c.Must(1, "touch", "/run/kill."+pid)
+		c.WaitJob(1, name)
+		if state, _ := c.Try(2, "ps", "-o", "state=", "-p", pid); strings.HasPrefix(state, "S") {
+			t.Errorf("%s still sleeps on node 2", command)
+		}
+		resume()
 	}
 }

@@ -404,6 +404,9 @@ func (c *caller) handleFrame(k protocol.Kind, data []byte) (event, bool) {
 	case k == protocol.KindStopped && len(data) >= 1:
 		return event{kind: k, sig: unix.Signal(data[0]), number: data[len(data)-1]}, true
 	case k == protocol.KindExit && len(data) == 3:
+		if c.hosted != nil {
+			c.hosted.exited.Store(true)
+		}
 		return event{kind: k,
 			status: ExitStatus{Code: int(data[0]), Signal: unix.Signal(data[1]), Core: data[2] == 1}}, true
 	case k == protocol.KindOpened:

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
-	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -83,22 +82,6 @@ func (env *daemonEnv) cleanUpIPC(pid int32) {
 	ctx, cancel := context.WithTimeout(env.ctx, protocol.GraceTimeout)
 	defer cancel()
 	_ = callSocket(ctx, keeper.IODSocket, api.MethodWithdraw, struct{}{}, nil) // an older iod marks no PIDs
-}
-
-// killOn sends SIGKILL to a process of another node, and reports whether that process is known to have ended.
-func (env *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
-	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(unix.SIGKILL)}
-	var reply api.ProcessResults
-	if callSocket(env.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {
-		return false
-	} else if r := reply.Results[0]; r.Error == "" {
-		return r.Errno == unix.ESRCH
-	}
-	var status api.ClusterStatus
-	return callSocket(env.ctx, api.Socket, api.MethodClusterStatus, api.StatusParams{}, &status) == nil &&
-		!slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
-			return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
-		})
 }
 
 func (env *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == env.c.Node }

@@ -42,6 +42,7 @@ type hostedCaller struct {
 
 	ownSignals atomic.Uint64 // mask of signals that rexecd sent and must not forward; see signalJob
 	ready      chan struct{}
+	exited     atomic.Bool   // the command has reported its exit
 	returning  atomic.Bool   // the process is returning home
 	ended      chan struct{} // closed when the caller has ended
 	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
@@ -160,10 +161,11 @@ func (h *hostedCaller) exit(ws unix.WaitStatus) {
 	h.drop()
 }
 
-// surrogateEnded delays the parent until System V IPC has cleaned up. That requires the command to exit, which
-// runCaller causes if the surrogate was killed.
+// surrogateEnded delays the parent until the command has ended and System V IPC has cleaned up.
 func (h *hostedCaller) surrogateEnded() {
-	close(h.dead)
+	if close(h.dead); !h.exited.Load() {
+		h.awaitCommandEnd()
+	}
 	h.host.cleanUpIPC(h.PID)
 }
 
@@ -210,7 +212,6 @@ func (h *hostedCaller) makeCaller(stream *resume.Stream) {
 // runCaller runs the caller until the command, the surrogate or the daemon ends.
 func (h *hostedCaller) runCaller() (ExitStatus, error) {
 	if p := h.state.Progress(); p.Torn() || !h.state.Settle(h.files) {
-		h.killCommand()
 		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
 			"rexecd exited while forwarding input or output of %s; data may be lost", h.Name)
 	}

@@ -5,13 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
 	"ssi/internal/proc"
-	"ssi/internal/retry"
 	"ssi/vproc/image"
 	"ssi/vproc/surrogate"
 )
@@ -76,14 +73,5 @@ func holdsLock(pid, fd int) (bool, error) {
 func (h *hostedCaller) killCommandFirst() {
 	if checkUnlocked(int(h.PID), h.kept...) != nil {
 		h.killCommand()
-	}
-}
-
-// killCommand kills a placed command, and waits until it has ended or its node is declared dead.
-func (h *hostedCaller) killCommand() {
-	for range retry.Until(h.host.ctx, time.Millisecond, 200*time.Millisecond) {
-		if node, placed := h.location(); !placed || node == h.host.c.Node || h.host.killOn(node, id.PID(h.PID)) {
-			return
-		}
 	}
 }
