@@ -13,9 +13,10 @@ import (
 // exhaustMemory writes a CFS file while another process grows until the kernel kills it. Once memory is short, the
 // process grows slowly for two minutes.
 const exhaustMemory = `#!/usr/bin/python3
-import mmap, os, time
+import ctypes, mmap, os, time
 pid = os.fork()
 if not pid:
+    assert ctypes.CDLL(None).mlockall(1) == 0  # or it stops growing while it reloads its own code
     held, hurry = [], float("inf")
     while True:
         held.append(b"x" * (1 << 20 if time.time() < hurry else 64 << 20))
