@@ -169,7 +169,7 @@ func (q *request) find(d *inode, name string) (*inode, unix.Errno) {
 	for range 3 {
 		found, known := d.dir.names[name]
 		if n := q.handles[found.file]; n != nil && n.hasAttr() {
-			n.lastUsed = q.inodesCreated
+			n.users, q.found = n.users+1, append(q.found, n)
 			return n, 0
 		} else if found.file == "" && (known || d.dir.complete) {
 			return n, 0

@@ -23,6 +23,7 @@ type inode struct {
 	gone     bool    // the inode no longer exists on the server
 	linkable bool    // created with O_TMPFILE and never linked
 	dir      *directory
+	users    int    // requests that may use the inode without having pinned it
 	lastUsed uint64 // a value of Client.inodesCreated
 
 	token        token.Mode

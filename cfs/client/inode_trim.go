@@ -27,8 +27,16 @@ func (c *Client) trimIdle() {
 		c.trimNext = e.Next()
 		n := e.Value.(*inode)
 		if n.hadToken && n.token == token.None && c.inodesCreated-n.lastUsed > trimAge && n.pending == 0 &&
-			n.err == 0 && n.idle == e && c.handles[n.handle] == n {
+			n.users == 0 && n.err == 0 && n.idle == e && c.handles[n.handle] == n {
 			c.dropInode(n)
 		}
 	}
+}
+
+// releaseFound lets trimIdle drop the inodes that the request has looked up.
+func (q *request) releaseFound() {
+	for _, n := range q.found {
+		n.users, n.lastUsed = n.users-1, q.inodesCreated
+	}
+	q.found = q.found[:0]
 }

@@ -23,6 +23,8 @@ func TestRevokedInodesAreDropped(t *testing.T) {
 		revoked("known")
 	cached.token, pinned.pins, failed.err, known.lookups = token.Read, 1, unix.EIO, 1
 	c.updateIdle(known)
+	awaited := revoked("awaited")
+	awaited.users++
 	for i := range 20 * trimAge {
 		revoked(fmt.Sprint("file", i))
 		c.getInode(used.handle)
@@ -30,7 +32,7 @@ func TestRevokedInodesAreDropped(t *testing.T) {
 	if len(c.handles) > 2*trimAge {
 		t.Errorf("%d inodes are cached", len(c.handles))
 	}
-	for _, n := range []*inode{cached, pinned, failed, used, known} {
+	for _, n := range []*inode{cached, pinned, failed, used, known, awaited} {
 		if c.handles[n.handle] != n {
 			t.Errorf("the %s inode was dropped", n.handle)
 		}

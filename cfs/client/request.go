@@ -25,6 +25,7 @@ type request struct {
 	startSession uint64 // the session in which the current attempt started
 	lockEpoch    uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
 	pinned       []*inode
+	found        []*inode // the results of find; see inode.users
 	recorded     []*change
 	priorChange  *change
 	waitingSince time.Time // when the request first blocked
@@ -59,6 +60,7 @@ func (c *Client) handle(r *fuse.Request) {
 		q.startSession = c.session
 		e = q.answer()
 		q.unpin()
+		q.releaseFound()
 		if e == errRestart && q.killed() { // fencing kills processes whose work another node may have taken over
 			e = unix.EINTR
 		}

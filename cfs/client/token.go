@@ -32,6 +32,8 @@ func (q *request) hold(n *inode, mode token.Mode) unix.Errno {
 }
 
 func (q *request) pin(n *inode, mode token.Mode, pages span) unix.Errno {
+	n.users++
+	defer func() { n.users-- }()
 	for {
 		if n.exclusive() {
 			mode = token.Write
