@@ -14,7 +14,7 @@ import (
 func TestRevokedInodesAreDropped(t *testing.T) {
 	c := &Client{handles: map[rpc.Handle]*inode{}}
 	revoked := func(name string) *inode {
-		n := c.getInode(rpc.Handle(name))
+		n := c.getInode(name)
 		n.token = token.Read
 		c.downgrade(n, token.None)
 		return n

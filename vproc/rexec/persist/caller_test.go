@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"sync"
 	"testing"
 
@@ -100,7 +101,7 @@ func TestCallerSurvivesKills(t *testing.T) {
 			_, err := io.ReadFull(r, got)
 			_, _ = cmd.Process.Kill(), cmd.Wait()
 			rest, _ := io.ReadAll(r)
-			if got = append(got, rest...); err != nil || !bytes.HasPrefix(want[at:], got) {
+			if got = slices.Concat(got, rest); err != nil || !bytes.HasPrefix(want[at:], got) {
 				t.Fatalf("%s, round %d: the data has changed (%v)", name, round, err)
 			}
 			at += len(got)
