@@ -40,7 +40,8 @@ func (t *Thread) Enter() (leave func()) {
 func (t *Thread) Interrupt(heard func() bool) {
 	for pause := 20 * time.Microsecond; !heard(); pause = retry.Next(pause, 10*time.Millisecond) {
 		t.mu.Lock()
-		there := t.tid != 0 && unix.Tgkill(unix.Getpid(), t.tid, interruption) == nil
+		// EAGAIN only means that other processes have used up RLIMIT_SIGPENDING.
+		there := t.tid != 0 && Errno(unix.Tgkill(unix.Getpid(), t.tid, interruption)) != unix.ESRCH
 		if t.mu.Unlock(); !there {
 			return
 		}

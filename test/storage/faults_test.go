@@ -208,6 +208,6 @@ func (c *faultRun) logStatus() {
 		c.T.Logf("node %d (%v):\n%s", n, err, out)
 	}
 	for _, n := range harness.FirstNodes(faultNodes) {
-		c.Try(n, "sh", "-c", `for daemon in node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
+		c.Try(n, "sh", "-c", `for daemon in rexecd node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
 	}
 }
