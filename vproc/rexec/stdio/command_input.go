@@ -98,10 +98,9 @@ func (c *CommandIO) awaitEmpty() bool {
 	}
 	left := 0
 	err = raw.Write(func(fd uintptr) bool {
-		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}
-		_, perr := unix.Poll(p, 0)
+		events := sys.Events(int(fd), unix.POLLOUT)
 		left, err = unix.IoctlGetInt(int(fd), unix.TIOCINQ)
-		return left == 0 || err != nil || perr != nil || p[0].Revents&unix.POLLERR != 0
+		return left == 0 || err != nil || events&unix.POLLERR != 0
 	})
 	return err == nil && left == 0
 }
