@@ -24,6 +24,11 @@ func TestLeaks(t *testing.T) {
 	defer c.recorder.summarize()
 	c.repair()
 	c.recorder.takeErrors() // shared memory does not exist at first
+	defer func() {          // also if a workload has stopped
+		if errors := c.recorder.takeErrors(); len(errors) > 0 {
+			t.Errorf("programs failed: %q", errors)
+		}
+	}()
 	quarters := map[string][]harness.Usage{}
 	for range 4 {
 		for daemon, usage := range c.minimumUsage(duration / 4) {
@@ -39,9 +44,6 @@ func TestLeaks(t *testing.T) {
 		} else if q[3].Files > q[1].Files+16 || q[3].Memory > q[1].Memory+8<<10 || q[3].Threads > q[1].Threads+8 {
 			t.Errorf("%s keeps growing", daemon)
 		}
-	}
-	if errors := c.recorder.takeErrors(); len(errors) > 0 {
-		t.Errorf("programs failed: %q", errors)
 	}
 }
 
