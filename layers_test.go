@@ -61,6 +61,7 @@ ipc/shm ipc/devshm                                   # segments of System V in i
 vproc/internal/poll                                  # waits for channels, descriptors and processes
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/rexec/protocol                                 # messages of remote execution and migration
+vproc/rexec/lifecycle                                # when remote commands start, run and end
 vproc/rexec/persist                                  # the state of remote commands that survives rexecd
 vproc/rexec/stdio                                    # standard streams and terminals of remote commands
 vproc/migrate                                        # process migration

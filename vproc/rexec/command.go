@@ -99,6 +99,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		c.io.Close()
 		return c.runner.spawnFailure(ctx, c.req.Name(), err)
 	}
+	c.killIfFenced(pidfd)
 	c.dropStart()
 	c.recordLink()
 	c.p = newProcess(pid, pidfd)
@@ -328,6 +329,11 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 		case ws := <-c.p.events:
 			c.recheck = nil
 			if ws.Exited() || ws.Signaled() {
+				if c.p.statusLost && c.migrated.Load() == nil {
+					c.fail(protocol.Failf(errno.Unavailable, c.runner.c.Node,
+						"%s has ended, but its exit status was lost", c.req.Name()))
+					continue
+				}
 				c.journal.Update(func(s *persist.State) { s.Exited, s.Status, s.Used = true, ws, c.p.used })
 				c.locks.release()
 				c.runner.cleanUpIPC(c.p.pid)

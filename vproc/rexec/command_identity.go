@@ -7,10 +7,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/standin"
 )
 
@@ -72,6 +74,9 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 			"op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
 	}
 	c.dropStart()
+	if c.wasFenced() { // which also kills placeholders, and so can be why the identity was unavailable
+		return 0, nil, errors.New("the node lost contact with the cluster during the start")
+	}
 	if err := c.io.UnshareTerminal(); err != nil { // the command gets a session of its own
 		return 0, nil, err
 	}
@@ -103,6 +108,21 @@ func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd
 		files = append(files, files[0])
 	}
 	return c.runner.c.Places.Create(ctx, spec, c.family, files)
+}
+
+// wasFenced reports whether the node has killed its guests since the command was admitted. The caller may then have
+// been told that the command is dead.
+func (c *command) wasFenced() bool {
+	c.runner.mu.Lock()
+	defer c.runner.mu.Unlock()
+	return c.from != 0 && c.runner.fenced != "" || poll.Closed(c.failed) && c.failure.Err.Kind == errno.Fenced
+}
+
+// killIfFenced kills a process that was created too late to be killed with the other guests.
+func (c *command) killIfFenced(pidfd *os.File) {
+	if c.wasFenced() {
+		newProcess(0, pidfd).kill()
+	}
 }
 
 // isUnplaceable reports whether err means that the identity is unavailable and nothing was created.

@@ -9,13 +9,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
-	"ssi/internal/sys"
-	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
@@ -42,6 +39,7 @@ type commandInfo struct {
 // journalBeforeExec stores the journal of a placed command before its program can run.
 func (c *command) journalBeforeExec(pidfd *os.File) {
 	place := c.req.Spec.Place
+	c.killIfFenced(pidfd)
 	c.runner.procs.forgetExits(place.PID)
 	if c.createJournal(place.PID, pidfd, place); !c.storeJournal() {
 		c.dropStart()
@@ -235,7 +233,7 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 		c.io.Close()
 		return nil, err
 	}
-	r.sessions.registerStream(c, resume.Recover(j, state.Received, state.Sent))
+	r.sessions.restore(c, resume.Recover(j, state.Received, state.Sent))
 	return c, nil
 }
 
@@ -263,9 +261,7 @@ func (c *command) restoreProcess() {
 		c.p.used = state.Used
 		c.p.post(state.Status)
 		return
-	case !c.p.alive():
-		defer c.others.Go(c.recoverExit)
-	case c.io.Control == nil:
+	case c.io.Control == nil && c.p.alive():
 		c.recheck = time.After(protocol.GraceTimeout) // queued reports come first
 	}
 	if c.identity.PID != 0 {
@@ -284,25 +280,6 @@ func (c *command) recoverStop(was bool) bool {
 		c.reportContinue()
 	}
 	return stopped
-}
-
-// recoverExit ends a command whose process was reaped before this rexecd started. The report of that is usually still
-// queued. If the previous rexecd took it, the pidfd has the status (Linux 6.15).
-func (c *command) recoverExit() {
-	procs, info := c.runner.procs, unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
-	err := sys.Control(c.p.pidfd, func(fd int) error { return unix.IoctlPidfdInfo(fd, &info) })
-	known, patience := err == nil && info.Mask&unix.PIDFD_INFO_EXIT != 0, protocol.CloseTimeout
-	if known {
-		patience = protocol.GraceTimeout // only the report has the resource usage
-	}
-	if !poll.Until(c.linked, patience, func() bool { return !procs.has(c.p) }) && !known {
-		c.fail(protocol.Failf(errno.Unavailable, c.runner.c.Node,
-			"%s has ended, but its exit status was lost when rexecd restarted", c.req.Name()))
-		<-c.done
-	}
-	if procs.has(c.p) {
-		procs.report(proc.Exit{PID: c.p.pid, Status: unix.WaitStatus(info.Exit_code)})
-	}
 }
 
 // serveRecovered serves a command of the previous rexecd until it ends.

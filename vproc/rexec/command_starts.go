@@ -49,6 +49,9 @@ func (c *command) storeStart() {
 
 // dropStart must be called before the request has any effect that its journal does not record.
 func (c *command) dropStart() {
+	c.runner.mu.Lock()
+	c.runner.sessions.spend(c.req.Session.Token)
+	c.runner.mu.Unlock()
 	if c.startBox != nil {
 		c.startBox.Drop()
 		c.startBox = nil
@@ -107,7 +110,8 @@ func (r *commandRunner) forgetStart(token [protocol.TokenSize]byte) {
 func (r *commandRunner) forgetStarts() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, s := range r.starts {
+	for token, s := range r.starts {
+		r.sessions.spend(token)
 		s.box.Drop()
 	}
 	clear(r.starts)

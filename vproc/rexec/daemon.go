@@ -79,7 +79,12 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		return nil, err
 	}
 	d := assemble(c, notes)
+	if err := d.sessions.openHistory(filepath.Join(c.RunDir, "rexec-tokens")); err != nil {
+		d.Close()
+		return nil, err
+	}
 	d.tasks.Go(d.sessions.probeCallers)
+	d.tasks.Go(d.procs.sweep)
 	return d, nil
 }
 
@@ -89,10 +94,9 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 	d := &Daemon{daemonEnv: env, nodeLink: newNodeLink(), journals: &journalStore{}}
 	programs := &programStore{dir: filepath.Join(c.RunDir, "idle")}
 	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, records: notes, hangups: newHangups(),
-		running: map[int32]*process{}, inherited: map[string]int32{}}
+		added: make(chan struct{}, 1), inherited: map[string]int32{}}
 	d.procs.lease = &guestLease{freezer: c.Freezer, log: c.Log, kill: d.procs.killGuests}
-	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs,
-		byToken: map[[protocol.TokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
+	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, bound: make(chan struct{}, 1)}
 	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
 		byPID: map[int32]*intermediate{}, expected: map[int32]int{}}
 	mirrors := &childMirrors{daemonEnv: env, nodeLink: d.nodeLink, intermediates: d.intermediates}
@@ -126,6 +130,7 @@ func (d *Daemon) Close() {
 	d.migrations.Close()
 	d.procs.lease.stop()
 	d.procs.hangups.close()
+	_ = d.sessions.history.Close()
 }
 
 // PrepareExit must be called before the process exits without Close. It stops the writes that the next rexecd could
@@ -231,11 +236,7 @@ func (d *Daemon) serve(conn net.Conn) {
 func (d *Daemon) Exited(e proc.Exit) { d.procs.report(e) }
 
 // HasNodeDaemon reports whether the node daemon is connected. In a shutdown, it exits before rexecd.
-func (d *Daemon) HasNodeDaemon() bool {
-	d.nodeLink.mu.Lock()
-	defer d.nodeLink.mu.Unlock()
-	return d.nodeLink.conn != nil
-}
+func (d *Daemon) HasNodeDaemon() bool { return d.nodeLink.connected() }
 
 // TellStandIn tells the node daemon whether a process is a placeholder. It does not block.
 func (d *Daemon) TellStandIn(pid int32, is bool) { d.nodeLink.setPlaceholder(pid, is) }
@@ -317,7 +318,7 @@ func scheduleRetireCheck(l net.Listener) {
 // unused reports whether no process would notice the end of the daemon.
 func (d *Daemon) unused() bool {
 	d.mu.Lock()
-	has := int(d.conns.Load()) + d.runner.commands + len(d.procs.running) + len(d.sessions.byToken) +
+	has := int(d.conns.Load()) + d.runner.commands + d.procs.running.Len() + d.sessions.byToken.Len() +
 		len(d.callers.byPID) + len(d.forwarders.active) + len(d.intermediates.byPID) + len(d.intermediates.expected)
 	d.mu.Unlock()
 	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())

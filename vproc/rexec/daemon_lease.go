@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/lifecycle"
 )
 
 // guestLease keeps the processes of other nodes frozen while this node has no lease. The node daemon freezes them
@@ -16,29 +17,36 @@ type guestLease struct {
 	kill    func() // called if the processes cannot be frozen
 
 	mu      sync.Mutex
-	timer   *time.Timer   // nil while no lease is enforced
-	startup *time.Timer   // see expectRenewal
-	until   time.Duration // a sys.Boottime
-	frozen  bool
-	resumed time.Time // when frozen was last cleared
+	state   lifecycle.Lease // its clock is sys.Boottime
+	timer   *time.Timer     // nil until the first deadline
+	resumed time.Time       // when the processes were last thawed
 }
 
 // renew sets the end of the lease.
 func (l *guestLease) renew(until time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if until <= l.until {
-		return
+	if l.state.Renew(sys.Boottime(), until) && l.freezer.Thaw() == nil { // otherwise the next renewal tries again
+		l.state.Thawed()
+		l.resumed = time.Now()
 	}
-	left := until - sys.Boottime()
-	if l.until = until; l.timer == nil {
+	l.schedule()
+}
+
+// expectRenewal freezes the processes unless renew or stop is called within d.
+func (l *guestLease) expectRenewal(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.Expect(sys.Boottime() + d)
+	l.schedule()
+}
+
+// schedule arranges a call of enforce at the deadline. l.mu must be held.
+func (l *guestLease) schedule() {
+	if left := l.state.Deadline() - sys.Boottime(); l.timer == nil {
 		l.timer = time.AfterFunc(left, l.enforce)
-		l.frozen = true // perhaps, by a previous rexecd
 	} else {
 		l.timer.Reset(left)
-	}
-	if left > 0 && l.frozen && l.freezer.Thaw() == nil { // after an error, the next renewal tries again
-		l.frozen, l.resumed = false, time.Now()
 	}
 }
 
@@ -46,29 +54,9 @@ func (l *guestLease) renew(until time.Duration) {
 func (l *guestLease) enforce() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.timer == nil || sys.Boottime() < l.until {
+	if !l.state.Check(sys.Boottime()) {
 		return
 	}
-	l.freeze()
-}
-
-// expectRenewal freezes the processes unless renew or stop is called within d. A restarted rexecd does not know when
-// the lease ends.
-func (l *guestLease) expectRenewal(d time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.startup = time.AfterFunc(d, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if l.startup != nil && l.timer == nil {
-			l.freeze()
-		}
-	})
-}
-
-// freeze freezes the processes. l.mu must be held.
-func (l *guestLease) freeze() {
-	l.frozen = true
 	if err := l.freezer.Freeze(); err != nil {
 		l.log.Error("cannot freeze the commands of other nodes; killing them", "op", "cgroup.freeze", "err", err)
 		l.kill()
@@ -82,8 +70,8 @@ func (l *guestLease) stop() (frozen bool) {
 	if l.timer != nil {
 		l.timer.Stop()
 	}
-	frozen = l.frozen
-	l.timer, l.startup, l.until, l.frozen = nil, nil, 0, false
+	frozen = l.state.Frozen()
+	l.state = lifecycle.Lease{}
 	return frozen
 }
 
@@ -91,5 +79,5 @@ func (l *guestLease) stop() (frozen bool) {
 func (l *guestLease) lapsedWithin(d time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.frozen || time.Since(l.resumed) < d
+	return l.state.Frozen() || time.Since(l.resumed) < d
 }

@@ -41,6 +41,12 @@ func (n *nodeLink) close() {
 	}
 }
 
+func (n *nodeLink) connected() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.conn != nil
+}
+
 // put queues a message. n.mu must be held.
 func (n *nodeLink) put(b []byte) {
 	if n.conn == nil {

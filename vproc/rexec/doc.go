@@ -60,8 +60,9 @@
 //
 // # Structure
 //
-// Package protocol defines the messages, and package stdio copies standard I/O. Here, client.go and caller*.go are the
-// caller, and server*.go run in the node daemon. The rest is rexecd, whose components are connected in daemon.go:
+// Package protocol defines the messages, package lifecycle decides when commands start and end, and package stdio
+// copies standard I/O. Here, client.go and caller*.go are the caller, and server*.go run in the node daemon. The rest
+// is rexecd, whose components are connected in daemon.go:
 //
 //	nodeLink            daemon_link.go          the control connection to the node daemon
 //	commandRunner       command*.go             starts and serves commands
@@ -108,6 +109,7 @@
 //	hostedCaller          those of a caller, plus one that watches the surrogate
 //	outputForwarder       three
 //	intermediate          one
+//	processTable          one that looks for lost exit reports
 //	inherited locks       one in the relay, one in the caller's rexecd, and two until the command exits
 //	control, nodeLink     one each, for requests and events between the two daemons; two per tunnel
 //	watchSurrogate        one per surrogate without a relay, until the surrogate exits

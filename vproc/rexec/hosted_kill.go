@@ -10,24 +10,15 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/retry"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/protocol"
-)
-
-// signalResult is what this node knows after signaling a process on another node.
-type signalResult int
-
-const (
-	signalUnanswered signalResult = iota
-	signalFenced                  // this node has no lease
-	signalDelivered
-	processEnded // it has exited, or its node was declared dead
 )
 
 // killPoll is the longest interval between checks for the end of a command.
 const killPoll = 200 * time.Millisecond
 
 // signalOn sends a signal to a process on another node.
-func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) signalResult {
+func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) lifecycle.Answer {
 	call := func(method string, params, reply any) bool {
 		ctx, cancel := context.WithTimeout(env.ctx, controlTimeout)
 		defer cancel()
@@ -36,30 +27,30 @@ func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) signal
 	var status api.ClusterStatus
 	switch {
 	case !call(api.MethodClusterStatus, api.StatusParams{}, &status):
-		return signalUnanswered
+		return lifecycle.Unanswered
 	case !status.Serving:
-		return signalFenced
+		return lifecycle.Fenced
 	case !slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
 		return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
 	}):
-		return processEnded
+		return lifecycle.Gone
 	}
 	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(sig)}
 	var reply api.ProcessResults
 	switch {
 	case !call(api.ProcessSignal, kill, &reply) || len(reply.Results) != 1 || reply.Results[0].Error != "":
-		return signalUnanswered
+		return lifecycle.Unanswered
 	case reply.Results[0].Errno == unix.ESRCH:
-		return processEnded
+		return lifecycle.Gone
 	}
-	return signalDelivered
+	return lifecycle.Delivered
 }
 
 // signalCommand signals a placed command without its link. Other commands cannot be found, and count as ended.
-func (h *hostedCaller) signalCommand(sig unix.Signal) signalResult {
+func (h *hostedCaller) signalCommand(sig unix.Signal) lifecycle.Answer {
 	node, placed := h.location()
 	if !placed || node == h.host.c.Node {
-		return processEnded
+		return lifecycle.Gone
 	}
 	return h.host.signalOn(node, id.PID(h.PID), sig)
 }
@@ -67,7 +58,7 @@ func (h *hostedCaller) signalCommand(sig unix.Signal) signalResult {
 // killCommand kills a placed command, and waits until it has ended or its node is declared dead.
 func (h *hostedCaller) killCommand() {
 	for range retry.Until(h.host.ctx, time.Millisecond, killPoll) {
-		if h.signalCommand(unix.SIGKILL) == processEnded {
+		if h.signalCommand(unix.SIGKILL) == lifecycle.Gone {
 			return
 		}
 	}
@@ -87,7 +78,7 @@ func (h *hostedCaller) awaitCommandEnd() {
 		} else if time.Since(began) > protocol.GraceTimeout {
 			sig = unix.SIGKILL
 		}
-		if r := h.signalCommand(sig); r == processEnded || r == signalFenced || r == signalDelivered && sig != 0 {
+		if h.signalCommand(sig).ReleasesParent(sig) {
 			return
 		}
 	}

@@ -122,8 +122,7 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 	it.mu.Lock()
 	r := cmp.Or(it.byPID[pid], &intermediate{pid: pid, command: was, done: make(chan struct{})})
 	it.byPID[pid] = r
-	command := it.procs.running[pid]
-	delete(it.procs.running, pid)
+	command := it.procs.running.Remove(pid)
 	it.mu.Unlock()
 	if done(r); command != nil {
 		it.procs.ended(command, proc.Exit{PID: pid})

@@ -42,7 +42,7 @@ func start(t *testing.T, m *machine, node int, script string) *running {
 // wait returns how the caller ended.
 func (r *running) wait() (errs string, status int) {
 	r.t.Helper()
-	timer := time.AfterFunc(20*time.Second, func() { _ = r.cmd.Process.Kill() })
+	timer := time.AfterFunc(testkit.Patience, func() { _, _ = r.cmd.Process.Kill(), r.out.Close() })
 	defer timer.Stop()
 	_, _ = io.Copy(io.Discard, r.out)
 	_, errs, status = o2s(r.cmd.Wait(), r.cmd, &bytes.Buffer{}, r.errs, r.t)

@@ -30,6 +30,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/testkit"
 	"ssi/vproc/rexec"
+	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/spawn"
 )
 
@@ -103,6 +104,8 @@ type fakePeers struct {
 	down  bool // the network is down
 	conns []*route
 	lost  atomic.Bool // something that was sent has not arrived
+
+	delayed atomic.Pointer[[]byte] // the last request that has not arrived
 }
 
 // route is a connection that can drop data silently.
@@ -114,6 +117,9 @@ type route struct {
 
 func (r *route) Write(b []byte) (int, error) {
 	if r.dead.Load() {
+		if b[0] == 0 { // unlike a frame, a request has no kind
+			r.by.delayed.Store(new(bytes.Clone(b)))
+		}
 		r.by.lost.Store(true)
 		return len(b), nil
 	}
@@ -127,6 +133,24 @@ func (p *fakePeers) silence() {
 	for _, c := range p.conns {
 		c.dead.Store(true)
 	}
+}
+
+// deliver sends the delayed request to node 2, and fails unless that node says that the command is gone.
+func (p *fakePeers) deliver(ctx context.Context, _ *api.Call) error {
+	conn, err := p.OpenBulk(ctx, 2, rexec.Streams, nil)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if _, err := conn.Write(*p.delayed.Load()); err != nil {
+		return err
+	}
+	in := protocol.FrameReader{R: conn}
+	_, data, err := in.Next()
+	if err == nil && !bytes.Contains(data, []byte("no longer exists")) {
+		return fmt.Errorf("the delayed request was not refused: %q", data)
+	}
+	return err
 }
 
 // cut takes the network down, or up again.
@@ -183,7 +207,12 @@ func nodeMain(log *slog.Logger) int {
 	var server *rexec.Server
 	ready := make(chan struct{})
 	cgroup := os.Getenv(keeper.CgroupEnv)
-	k, err := keeper.Open(log, func(e proc.Exit) { <-ready; server.Exited(e) })
+	var dropExits atomic.Bool
+	k, err := keeper.Open(log, func(e proc.Exit) {
+		if <-ready; !dropExits.Load() {
+			server.Exited(e)
+		}
+	})
 	if err != nil {
 		log.Error("node", "err", err)
 		return 1
@@ -243,6 +272,14 @@ func nodeMain(log *slog.Logger) int {
 		}
 		return nil
 	})
+	a.Handle("test.delayed", func(context.Context, *api.Call) error {
+		if peers.delayed.Load() == nil {
+			return errno.New(errno.NotFound, "", 0, "no request is delayed")
+		}
+		return nil
+	})
+	a.Handle("test.deliver", peers.deliver)
+	a.Handle("test.dropExits", func(context.Context, *api.Call) error { dropExits.Store(true); return nil })
 	a.Handle("test.heal", func(context.Context, *api.Call) error { peers.cut(false); return nil })
 	a.Handle("test.fence", func(context.Context, *api.Call) error { server.Fence("a test"); return nil })
 	a.Handle("test.unfence", func(context.Context, *api.Call) error { server.Unfence(); return nil })

@@ -7,6 +7,7 @@ import (
 	"ssi/internal/resume"
 	"ssi/vproc/inject"
 	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/surrogate"
 )
@@ -56,7 +57,7 @@ func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incom
 	if f := h.admit(c); f != nil {
 		return nil, f
 	}
-	if h.sessions.register(c) == nil {
+	if h.sessions.register(c, false) != lifecycle.Start {
 		h.dismiss(c)
 		return nil, nil
 	}

@@ -2,12 +2,12 @@ package rexec
 
 import (
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/lifecycle"
+	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/usage"
 )
 
@@ -24,6 +24,9 @@ type process struct {
 	pidfd   *os.File
 	used    usage.Usage          // valid once the exit is in events
 	events  chan unix.WaitStatus // state changes; capacity maxEvents
+
+	inode      uint64 // of pidfd; set by processTable.attach
+	statusLost bool   // the exit in events is a substitute
 }
 
 // maxEvents is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
@@ -52,6 +55,21 @@ func (p *process) send(sig unix.Signal, flags int) error {
 // alive reports whether the process has not been reaped.
 func (p *process) alive() bool { return p.send(0, 0) == nil }
 
+// Observe implements lifecycle.Process. It also works after the command has closed the pidfd of a running process.
+func (p *process) Observe() (o lifecycle.Observation) {
+	err := sys.Control(p.pidfd, func(fd int) error {
+		info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
+		o.Reaped = unix.PidfdSendSignal(fd, 0, nil, 0) == unix.ESRCH
+		o.HasStatus = o.Reaped && unix.IoctlPidfdInfo(fd, &info) == nil && info.Mask&unix.PIDFD_INFO_EXIT != 0
+		o.Status = unix.WaitStatus(info.Exit_code)
+		return nil
+	})
+	if err != nil {
+		o.Reaped = protocol.CallerState(protocol.Session{Caller: p.pid, Inode: p.inode}) == protocol.CallerGone
+	}
+	return o
+}
+
 // signal sends sig to the process group of the command: the one that it leads, or
 // that of its surrogate.
 func (p *process) signal(sig unix.Signal) {
@@ -67,41 +85,6 @@ func (p *process) signal(sig unix.Signal) {
 func (p *process) kill() {
 	_ = p.send(unix.SIGKILL, pidfdGroup)
 	_ = p.send(unix.SIGKILL, 0)
-}
-
-// earlyExits holds the exits of unknown processes. PID 1 may report the exit of a short command before the spawn
-// daemon's reply has been read.
-type earlyExits struct {
-	list [64]earlyExit
-	next int
-}
-
-type earlyExit struct {
-	exit proc.Exit
-	at   time.Time
-}
-
-// earlyTime is how long an early exit stays valid.
-const earlyTime = 10 * time.Second
-
-func (e *earlyExits) add(x proc.Exit) {
-	if !x.Status.Exited() && !x.Status.Signaled() {
-		return
-	}
-	e.list[e.next] = earlyExit{x, time.Now()}
-	e.next = (e.next + 1) % len(e.list)
-}
-
-// take removes the newest report of pid.
-func (e *earlyExits) take(pid int32) (proc.Exit, bool) {
-	for i := range e.list {
-		at := (e.next + len(e.list) - 1 - i) % len(e.list)
-		if x := e.list[at]; x.exit.PID == pid && time.Since(x.at) < earlyTime {
-			e.list[at] = earlyExit{}
-			return x.exit, true
-		}
-	}
-	return proc.Exit{}, false
 }
 
 // capKill is CAP_KILL of capabilities(7).

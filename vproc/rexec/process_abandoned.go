@@ -53,7 +53,7 @@ func (pt *processTable) endAbandoned(token [protocol.TokenSize]byte) bool {
 	digest := sessionDigest(token)
 	pid := pt.inherited[digest]
 	pt.mu.Lock()
-	for _, p := range pt.running {
+	for p := range pt.running.All() {
 		if p.session == digest {
 			pid = p.pid
 		}

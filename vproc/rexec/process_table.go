@@ -10,6 +10,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/surrogate"
 	"ssi/vproc/usage"
 )
@@ -23,8 +24,8 @@ type processTable struct {
 	placedExited func()                  // called when a process with its caller's PID has exited
 	records      proc.Notes              // the processes that a restarted rexecd must hang up
 	hangups      *hangups
-	running      map[int32]*process // by PID
-	early        earlyExits
+	running      lifecycle.Processes[*process]
+	added        chan struct{} // wakes sweep; capacity 1
 	lease        *guestLease
 	inherited    map[string]int32 // the previous rexecd's processes by sessionDigest; constant after startup
 }
@@ -38,11 +39,10 @@ func (pt *processTable) attach(p *process) {
 	}
 	pt.mu.Lock()
 	fenced := pt.fenced != ""
-	exit, early := pt.early.take(p.pid)
-	if early = early && !p.alive(); !early {
-		pt.running[p.pid] = p
-	}
+	p.inode = inodeOf(p.pidfd)
+	exit, early := pt.running.Add(p.pid, p, sys.Boottime())
 	pt.mu.Unlock()
+	poll.Wake(pt.added)
 	if early {
 		pt.ended(p, exit)
 	}
@@ -60,16 +60,14 @@ func (pt *processTable) attach(p *process) {
 func (pt *processTable) forgetExits(pid int32) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	for found := true; found; {
-		_, found = pt.early.take(pid)
-	}
+	pt.running.Forget(pid)
 }
 
 // has reports whether p is in the table.
 func (pt *processTable) has(p *process) bool {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	return pt.running[p.pid] == p
+	return pt.running.Lookup(p.pid) == p
 }
 
 // ended handles the exit of a process that has been removed from the table.
@@ -86,23 +84,12 @@ func (pt *processTable) ended(p *process, e proc.Exit) {
 
 // report handles an exit, stop or continuation reported by PID 1 or by Places. It does not block.
 func (pt *processTable) report(e proc.Exit) {
-	ended := e.Status.Exited() || e.Status.Signaled()
 	pt.mu.Lock()
-	p := pt.running[e.PID]
-	if p == nil {
-		pt.early.add(e)
-	}
-	if p != nil && ended {
-		if p.alive() { // a late report of an earlier process with this PID
-			p = nil
-		} else {
-			delete(pt.running, e.PID)
-		}
-	}
+	p := pt.running.Report(e, sys.Boottime())
 	pt.mu.Unlock()
 	switch {
 	case p == nil:
-	case ended:
+	case lifecycle.Ended(e.Status):
 		pt.ended(p, e)
 	default:
 		p.post(e.Status)
@@ -147,9 +134,9 @@ func (pt *processTable) adopt(p *process) {
 		ws, _ := proc.Zombie(p.pid)
 		poll.Until(pt.ctx, reportTime, func() bool { return !pt.has(p) || ws != 0 })
 		pt.mu.Lock()
-		first := pt.running[p.pid] == p
+		first := pt.running.Lookup(p.pid) == p
 		if first {
-			delete(pt.running, p.pid)
+			pt.running.Remove(p.pid)
 		}
 		pt.mu.Unlock()
 		if first {
@@ -163,7 +150,7 @@ func (pt *processTable) adoptChildren(children []*image.Child) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	for _, c := range children {
-		if p := pt.running[c.Pid]; p != nil {
+		if p := pt.running.Lookup(c.Pid); p != nil {
 			pt.adopt(p)
 		}
 	}
@@ -174,8 +161,8 @@ func (pt *processTable) adoptChildren(children []*image.Child) {
 func (pt *processTable) represents(c *command) bool {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	for pid, p := range pt.running {
-		if p.group == c.identity.Group && (pid < c.p.pid || c.migrated.Load() != nil) {
+	for p := range pt.running.All() {
+		if p.group == c.identity.Group && (p.pid < c.p.pid || c.migrated.Load() != nil) {
 			return false
 		}
 	}
@@ -191,7 +178,7 @@ func (pt *processTable) killGuests() {
 	pt.log.Error("cannot kill the commands of other nodes", "op", "cgroup.kill", "err", err)
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	for _, p := range pt.running {
+	for p := range pt.running.All() {
 		if p.guest {
 			p.kill()
 		}

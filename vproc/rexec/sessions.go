@@ -5,13 +5,18 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/resume"
+	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
@@ -22,47 +27,60 @@ type sessionTable struct {
 	nodeLink *nodeLink
 	procs    *processTable
 
-	byToken map[[protocol.TokenSize]byte]*command
-	ended   tokenHistory  // TCP may deliver an abandoned request after its repetition has finished
+	byToken *lifecycle.Sessions[*command]
+	history *os.File      // the spent tokens, for the next rexecd
 	probing bool          // the ticker of probeCallers is running
 	bound   chan struct{} // restarts that ticker; capacity 1
 }
 
-// historySize is the number of ended sessions that a tokenHistory is sure to remember.
-const historySize = 1 << 14
-
-// tokenHistory is the set of recent tokens, in two generations.
-type tokenHistory struct {
-	current, previous map[[protocol.TokenSize]byte]bool
-}
-
-func (h *tokenHistory) add(token [protocol.TokenSize]byte) {
-	if h.current == nil || len(h.current) == historySize {
-		h.current, h.previous = map[[protocol.TokenSize]byte]bool{}, h.current
+// openHistory loads the tokens that previous daemons have spent.
+func (st *sessionTable) openHistory(path string) (err error) {
+	if st.history, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+		return err
 	}
-	h.current[token] = true
+	saved, err := io.ReadAll(st.history)
+	st.byToken = lifecycle.NewSessions[*command](saved)
+	return err
 }
 
-func (h *tokenHistory) has(token [protocol.TokenSize]byte) bool {
-	return h.current[token] || h.previous[token]
+// spend prevents this and later daemons from starting another command with a token. st.mu must be held.
+func (st *sessionTable) spend(token lifecycle.Token) {
+	if r, changed := st.byToken.Spend(token); changed {
+		if _, err := st.history.WriteAt(r.Data, r.Offset); err != nil {
+			st.log.Warn("cannot record a command; a delayed request could repeat it after a rexecd crash",
+				"op", "rexec", "err", err)
+		}
+	}
 }
 
 // bind gives c a resumable link over conn. If the command is already running, the caller missed the reply; bind then
 // resumes that command and returns false. Otherwise it calls beforeReply.
 func (st *sessionTable) bind(c *command, conn net.Conn, beforeReply func()) bool {
 	b := c.req.Session
-	if s := st.register(c); s != nil {
+	switch st.register(c, isDisconnected(conn)) {
+	case lifecycle.Start:
 		c.attachMu.Lock()
 		defer c.attachMu.Unlock()
 		beforeReply()
 		_, _ = conn.Write(c.openedFrame(0))
-		_ = s.Attach(conn, 0)
+		_ = c.conn.(resumableLink).Attach(conn, 0)
 		return true
-	}
-	if f := st.resume(c.from, protocol.ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
-		closeWith(conn, f)
+	case lifecycle.Repeat:
+		if f := st.resume(c.from, protocol.ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
+			closeWith(conn, f)
+		}
+	case lifecycle.Ignore:
+		_ = conn.Close()
 	}
 	return false
+}
+
+// isDisconnected reports whether the node daemon has closed conn, even if data is unread.
+func isDisconnected(conn net.Conn) (is bool) {
+	if c, ok := conn.(*net.UnixConn); ok {
+		_ = sys.Control(c, func(fd int) error { is = sys.Events(fd, 0)&unix.POLLHUP != 0; return nil })
+	}
+	return is
 }
 
 // closeWith sends a failure and closes conn.
@@ -72,27 +90,36 @@ func closeWith(conn net.Conn, f *Failure) {
 	_ = conn.Close()
 }
 
-// register adds c under its token and gives it a stream. It returns nil if the token has been used.
-func (st *sessionTable) register(c *command) *resume.Stream {
+// register gives c a stream, and adds it under its token if the result is lifecycle.Start.
+func (st *sessionTable) register(c *command, disconnected bool) lifecycle.Admission {
 	if st.procs.inherited[sessionDigest(c.req.Session.Token)] != 0 {
-		return nil
+		return lifecycle.Repeat
 	}
-	return st.registerStream(c, &resume.Stream{})
+	c.conn = resumableLink{&resume.Stream{}}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.startProbing()
+	return st.byToken.Admit(c.req.Session.Token, c, disconnected)
 }
 
-func (st *sessionTable) registerStream(c *command, s *resume.Stream) *resume.Stream {
+// restore adds a command of the previous rexecd.
+func (st *sessionTable) restore(c *command, s *resume.Stream) {
 	c.conn = resumableLink{s}
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	st.startProbing()
+	st.byToken.Restore(c.req.Session.Token, c)
+	if c.committed == nil {
+		st.spend(c.req.Session.Token)
+	}
+}
+
+// startProbing wakes probeCallers. st.mu must be held.
+func (st *sessionTable) startProbing() {
 	if !st.probing {
 		st.probing = true
 		poll.Wake(st.bound)
 	}
-	if st.byToken[c.req.Session.Token] != nil || st.ended.has(c.req.Session.Token) {
-		return nil
-	}
-	st.byToken[c.req.Session.Token] = c
-	return s
 }
 
 // digest returns the sessionDigest of a command, or "" if it cannot be resumed.
@@ -108,11 +135,8 @@ func (st *sessionTable) digest(c *command) string {
 func (st *sessionTable) unbind(c *command) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if t := c.req.Session.Token; st.byToken[t] == c {
-		delete(st.byToken, t)
-		if c.committed == nil { // a migration has its own commit protocol
-			st.ended.add(t)
-		}
+	if t := c.req.Session.Token; st.byToken.Remove(t, c) && c.committed == nil { // a migration has its own protocol
+		st.spend(t)
 	}
 }
 
@@ -135,7 +159,7 @@ func (c *command) openedFrame(received uint64) []byte {
 // resume attaches conn to an existing command. Unless it returns a failure, it takes ownership of conn.
 func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.Conn) *Failure {
 	st.mu.Lock()
-	c := st.byToken[r.Session.Token]
+	c := st.byToken.Lookup(r.Session.Token)
 	mine := c != nil && c.from == from && c.req.Spec.UID == r.UID
 	outdated := mine && c.conn.(resumableLink).Outdated(r.Received) // the request was delayed in the network
 	if mine && !outdated {
@@ -198,7 +222,7 @@ func (st *sessionTable) probeCallers() {
 func (st *sessionTable) probeOnce() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for _, c := range st.byToken {
+	for c := range st.byToken.All() {
 		after := protocol.QueryInterval
 		if c.req.Session.Caller == 0 {
 			after = unknownCallerTimeout
@@ -207,7 +231,7 @@ func (st *sessionTable) probeOnce() bool {
 			st.nodeLink.send(c.queryMessage())
 		}
 	}
-	st.probing = len(st.byToken) > 0
+	st.probing = st.byToken.Len() > 0
 	return st.probing
 }
 
@@ -219,7 +243,7 @@ func (c *command) queryMessage() []byte {
 // callerGone stops waiting for a caller that has exited.
 func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
 	st.mu.Lock()
-	c := st.byToken[token]
+	c := st.byToken.Lookup(token)
 	st.mu.Unlock()
 	if c == nil {
 		return
@@ -234,8 +258,8 @@ func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
 func (st *sessionTable) placed(pid int32) *command {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for _, c := range st.byToken {
-		if c.serving.Load() && c.identity.PID == pid && st.procs.running[pid] == c.p && !poll.Closed(c.done) {
+	for c := range st.byToken.All() {
+		if c.serving.Load() && c.identity.PID == pid && st.procs.running.Lookup(pid) == c.p && !poll.Closed(c.done) {
 			return c
 		}
 	}

@@ -14,8 +14,11 @@ import (
 // TestDelayedRequests checks requests that TCP delivers after their caller has repeated them on another connection.
 func TestDelayedRequests(t *testing.T) {
 	env := &daemonEnv{handlers: newHandlers(1, ""), log: slog.New(slog.DiscardHandler)}
-	table := &sessionTable{daemonEnv: env, procs: &processTable{daemonEnv: env},
-		byToken: map[[protocol.TokenSize]byte]*command{}}
+	table := &sessionTable{daemonEnv: env, procs: &processTable{daemonEnv: env}}
+	if err := table.openHistory(t.TempDir() + "/tokens"); err != nil {
+		t.Fatal(err)
+	}
+	defer table.history.Close()
 	newCommand := func() *command {
 		return &command{from: 2, req: &protocol.Request{Session: protocol.Session{Token: [16]byte{1}}}}
 	}
@@ -26,7 +29,7 @@ func TestDelayedRequests(t *testing.T) {
 		return ours
 	}
 	running, stream := newCommand(), confirmedStream(t, 100)
-	table.registerStream(running, stream)
+	table.restore(running, stream)
 	if err := stream.Attach(connect(), 100); err != nil {
 		t.Fatal(err)
 	}
