@@ -19,6 +19,8 @@ const (
 	// userCalls is how many calls of one (real) user other than root are handled at
 	// a time.
 	userCalls = 256
+	// Once busyCalls calls are being handled, such a user is limited to fewCalls.
+	busyCalls, fewCalls = 3 * userCalls, 8
 	// callTime is how long a Handler has; lateTime later the caller is told
 	// ETIMEDOUT, whatever the Handler does.
 	callTime = 30 * time.Second
@@ -219,9 +221,9 @@ func (g *Gate) Close() error {
 // enter counts a call of a user, and tells whether there may be one more; must makes
 // it so.
 func (g *Gate) enter(uid uint32, must bool) bool {
-	each := g.limits.user
 	if must || uid == 0 {
-		each = math.MaxInt
+		return g.users.Take(uid, math.MaxInt, math.MaxInt)
 	}
-	return g.users.Take(uid, math.MaxInt, each)
+	return g.users.Take(uid, busyCalls, g.limits.user) ||
+		g.users.Take(uid, rate.Available(uid, slots-maxLooks), min(fewCalls, g.limits.user))
 }
