@@ -14,6 +14,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/rate"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -22,7 +23,7 @@ import (
 
 const (
 	kind       = "path"
-	maxProxies = 1024
+	maxProxies = 1536
 	maxHomes   = 8 // how often a caller looks for a socket that keeps following its process
 )
 
@@ -37,6 +38,7 @@ type sockets struct {
 
 	mu      sync.Mutex
 	proxies map[special.File]*proxy
+	shares  rate.Shares // charges each proxy to its first user
 }
 
 // New makes the part of the role.
@@ -175,10 +177,11 @@ func (s *sockets) proxyFor(call relay.Call) (*proxy, error) {
 		return nil, unix.EPROTOTYPE
 	case p != nil:
 		return p, nil
-	case len(s.proxies) >= maxProxies:
+	case !s.shares.Allows(call.Who.UID, maxProxies):
 		return nil, unix.ENOBUFS
 	}
 	s.proxies[file] = &proxy{sockets: s, call: call}
+	s.shares.Add(call.Who.UID)
 	s.wg.Add(1) // until proxy.close
 	return s.proxies[file], nil
 }

@@ -2,6 +2,7 @@ package bound
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"reflect"
 	"testing"
@@ -10,7 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/special"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
+	"ssi/ipc/relay"
 )
 
 func TestCallerOf(t *testing.T) {
@@ -39,4 +42,16 @@ func TestCallerOf(t *testing.T) {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}
 	}
+}
+
+func TestProxyShares(t *testing.T) {
+	s, n := &sockets{ctx: t.Context(), proxies: map[special.File]*proxy{}}, 0
+	testkit.CheckShareSize(t, 1024, func(uid uint32) func() {
+		n++
+		p, err := s.proxyFor(relay.Call{Address: fmt.Append(nil, n), Who: sys.Identity{UID: uid, EUID: uid}})
+		if err != nil {
+			return nil
+		}
+		return p.close
+	})
 }

@@ -228,5 +228,6 @@ func (p *proxy) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.proxies, special.File(p.call.Address))
+	s.shares.Remove(p.call.Who.UID)
 	s.wg.Done()
 }
