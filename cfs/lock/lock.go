@@ -145,6 +145,12 @@ func (t *Table) grant(uid, payer uint32, file string, l Lock) (woken []Waiter, e
 	return t.wake(nil, file), nil
 }
 
+// Fits reports whether a user's share has room for the locks that setting l would add.
+func (t *Table) Fits(uid uint32, file string, l Lock) bool {
+	from, to, now := t.plan(file, l)
+	return t.sharesOf(l.Node).locks.AllowsN(uid, len(now)-(to-from), maxLocks)
+}
+
 // Force sets or removes a lock whatever is in the way, beyond the limit too, and wakes nobody.
 func (t *Table) Force(file string, l Lock) { t.force(0, file, l) }
 

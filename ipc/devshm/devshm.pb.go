@@ -41,6 +41,7 @@ type Request struct {
 	// epochs than it has seen, so that an abandoned request cannot undo a later one.
 	Epoch          uint64 `protobuf:"varint,13,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	KillPrivileges bool   `protobuf:"varint,14,opt,name=kill_privileges,json=killPrivileges,proto3" json:"kill_privileges,omitempty"` // a Write clears the set-user-ID and set-group-ID bits
+	Uid            uint32 `protobuf:"varint,15,opt,name=uid,proto3" json:"uid,omitempty"`                                             // the user who is charged for a lock
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -171,6 +172,13 @@ func (x *Request) GetKillPrivileges() bool {
 		return x.KillPrivileges
 	}
 	return false
+}
+
+func (x *Request) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
 }
 
 type Lock struct {
@@ -625,7 +633,7 @@ var File_ipc_devshm_devshm_proto protoreflect.FileDescriptor
 
 const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\n" +
-	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xe8\x02\n" +
+	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xfa\x02\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\rR\x02op\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -641,7 +649,8 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x04lock\x18\v \x01(\v2\x14.ssi.ipc.devshm.LockR\x04lock\x12\x10\n" +
 	"\x03tag\x18\f \x01(\x04R\x03tag\x12\x14\n" +
 	"\x05epoch\x18\r \x01(\x04R\x05epoch\x12'\n" +
-	"\x0fkill_privileges\x18\x0e \x01(\bR\x0ekillPrivileges\"\x80\x01\n" +
+	"\x0fkill_privileges\x18\x0e \x01(\bR\x0ekillPrivileges\x12\x10\n" +
+	"\x03uid\x18\x0f \x01(\rR\x03uid\"\x80\x01\n" +
 	"\x04Lock\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\x04R\x05owner\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +

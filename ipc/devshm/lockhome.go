@@ -121,7 +121,8 @@ func (s *Server) serveLock(ctx context.Context, from id.Node, r *Request, blocki
 			reply.Locks = []*Lock{wireLock(l)}
 		}
 	default:
-		request := &lockRequest{Lock: l, tag: r.GetTag(), epoch: r.GetEpoch(), wait: op == fuse.Setlkw}
+		request := &lockRequest{Lock: l, tag: r.GetTag(), epoch: r.GetEpoch(), uid: r.GetUid(),
+			wait: op == fuse.Setlkw}
 		if op == opReserve {
 			request.PID, request.original = sys.CFSNoPID, l.PID
 		}

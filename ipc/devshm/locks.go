@@ -142,7 +142,7 @@ func (q request) releaseLocks() {
 
 // sendLock has the home of the file execute a lock request. A wait ends with EINTR once interrupted has ended.
 func (q request) sendLock(interrupted context.Context, op fuse.Op, l lock.Lock) ([]*Lock, error) {
-	r := &Request{Op: uint32(op), Node: q.Node, Lock: wireLock(l), Tag: q.Unique}
+	r := &Request{Op: uint32(op), Node: q.Node, Lock: wireLock(l), Tag: q.Unique, Uid: q.UID}
 	if homeOf(q.Node) == 0 {
 		reply := q.s.serveLock(interrupted, q.s.host.Self, r, q.Detach)
 		return reply.GetLocks(), reply.err()

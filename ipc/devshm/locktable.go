@@ -15,6 +15,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cluster/iod"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 )
 
 const (
@@ -56,6 +57,7 @@ type savedLock struct {
 type lockRequest struct {
 	lock.Lock
 	tag, epoch uint64
+	uid        uint32 // the user to charge
 	wait       bool
 	original   uint32        // for a reservation, the PID in the lock that it duplicates
 	result     chan error    // receives exactly one value
@@ -154,10 +156,10 @@ func (t *lockTable) submit(node uint64, r *lockRequest) {
 			r.result <- err
 			return
 		}
-		switch err := t.apply(fd, node, r.Lock); {
+		switch err := t.apply(fd, node, r.Lock, r.uid); {
 		case !r.wait || !errors.Is(err, unix.EAGAIN):
 			r.result <- err
-		case len(t.waiters[node]) >= maxWaiters:
+		case !t.mayWait(node, r.uid):
 			r.result <- unix.ENOLCK
 		default:
 			t.waiters[node] = append(t.waiters[node], r)
@@ -165,6 +167,20 @@ func (t *lockTable) submit(node uint64, r *lockRequest) {
 	}) {
 		r.result <- unix.ENOLCK
 	}
+}
+
+// mayWait reports whether a user's share allows another waiter on a file.
+func (t *lockTable) mayWait(node uint64, uid uint32) bool {
+	own := 0
+	for _, r := range t.waiters[node] {
+		if r.uid == uid {
+			own++
+		}
+	}
+	var shares rate.Shares
+	shares.AddN(uid, own)
+	shares.AddN(0, len(t.waiters[node])-own)
+	return shares.Allows(uid, maxWaiters)
 }
 
 // interrupt ends the waiting requests that match with EINTR.
@@ -228,7 +244,7 @@ func (t *lockTable) expirePeer(n id.Node) {
 			for _, l := range t.table.Locks(tableKey(node)) {
 				if l.Node == n {
 					l.Type, l.Start, l.End = lock.Unlock, 0, math.MaxInt64
-					_ = t.apply(fd, node, l) // a record that remains in the journal expires again
+					_ = t.apply(fd, node, l, 0) // a record that remains in the journal expires again
 				}
 			}
 		})
@@ -248,7 +264,7 @@ func (t *lockTable) update(node uint64, change func(fd int)) bool {
 		for before := 0; before != len(t.waiters[node]); { // a granted downgrade can unblock an older request
 			before = len(t.waiters[node])
 			t.finish(node, func(r *lockRequest) (bool, error) {
-				err := t.apply(fd, node, r.Lock)
+				err := t.apply(fd, node, r.Lock, r.uid)
 				return !errors.Is(err, unix.EAGAIN), err
 			})
 		}
@@ -272,7 +288,7 @@ func (t *lockTable) enqueue(node uint64, r *lockRequest) error {
 		default:
 		}
 	} else if !r.Flock {
-		if _, _, err := t.table.Wait(tableKey(node), r.Lock, r.tag); errors.Is(err, lock.ErrDeadlock) {
+		if _, _, err := t.table.WaitAs(r.uid, tableKey(node), r.Lock, r.tag); errors.Is(err, lock.ErrDeadlock) {
 			return unix.EDEADLK
 		} else if err != nil {
 			return unix.ENOLCK
@@ -283,10 +299,12 @@ func (t *lockTable) enqueue(node uint64, r *lockRequest) error {
 
 // apply sets or removes a lock on the tmpfs, in the table and in the journal. A conflict is EAGAIN. If the daemon is
 // killed in between, the request is sent again.
-func (t *lockTable) apply(fd int, node uint64, l lock.Lock) (err error) {
+func (t *lockTable) apply(fd int, node uint64, l lock.Lock, uid uint32) (err error) {
 	key := tableKey(node)
 	if _, conflict := t.table.Test(key, l); conflict {
 		err = unix.EAGAIN
+	} else if !t.table.Fits(uid, key, l) { // first, because a downgrade on the tmpfs cannot be undone
+		return unix.ENOLCK
 	} else if l.Type != lock.Unlock {
 		err = setNative(fd, l)
 	}
@@ -297,7 +315,7 @@ func (t *lockTable) apply(fd int, node uint64, l lock.Lock) (err error) {
 		}
 		l.Type = lock.Unlock // a failed conversion drops the old lock: flock(2)
 	}
-	_, refused := t.table.Set(key, l)
+	_, refused := t.table.SetAs(uid, key, l)
 	locks := t.table.Locks(key)
 	if errors.Join(refused, t.save(node, locks), trimNative(fd, l, locks)) != nil {
 		return unix.ENOLCK
