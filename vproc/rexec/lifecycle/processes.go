@@ -34,8 +34,10 @@ type Observation struct {
 }
 
 // matches reports whether an exit can be that of the observed process, and not of an earlier one with its PID.
+// A pidfd has the status of the main thread, so neither a zero nor a missing core flag contradicts a report.
 func (o Observation) matches(e proc.Exit) bool {
-	return o.Reaped && (!o.HasStatus || o.Status == e.Status)
+	const coreFlag = 0x80
+	return o.Reaped && (!o.HasStatus || o.Status == 0 || o.Status|coreFlag == e.Status|coreFlag)
 }
 
 // Process is a handle that keeps referring to one process even if its PID is reused.
