@@ -57,6 +57,7 @@ func (c *Client) applyRemoteName(d *inode, name string, file rpc.Handle) {
 	old, known := d.dir.names[name]
 	if !known || old.file != file {
 		d.dir.set(name, dentry{file: file})
+		c.markUnnamed(old.file)
 		if old.inKernel && old.file == "" {
 			c.markStale(d, name, staleNegative)
 		} else if old.inKernel {
@@ -124,6 +125,7 @@ func (q *request) revalidateNames(d *inode) unix.Errno {
 	for name, e := range d.dir.names {
 		if !e.inKernel {
 			d.dir.unset(name)
+			q.markUnnamed(e.file)
 		}
 	}
 	for names := range slices.Chunk(slices.Collect(maps.Keys(d.dir.names)), rpc.MaxList) {

@@ -27,7 +27,7 @@ type inode struct {
 	lastUsed uint64 // a value of Client.inodesCreated
 
 	token        token.Mode
-	hadToken     bool // a token has been given up or reduced
+	trimmable    bool // it has lost a token or a name; see trimIdle
 	fresh        bool // attr and the directory entries are valid under the token
 	acquiring    bool // an Acquire is in flight
 	refreshing   bool // a request is running refresh
@@ -146,6 +146,11 @@ func (c *Client) dropInode(n *inode) bool {
 	}
 	c.downgrade(n, token.None)
 	delete(c.handles, n.handle)
+	if n.dir != nil {
+		for _, e := range n.dir.names {
+			c.markUnnamed(e.file)
+		}
+	}
 	if n.err != 0 {
 		c.deleteState(keyErrors, 0, n.handle)
 	}

@@ -3,6 +3,7 @@ package client
 import (
 	"container/list"
 
+	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 )
 
@@ -15,8 +16,8 @@ type trimState struct {
 	trimNext      *list.Element // in Client.idle, unless it has been removed
 }
 
-// trimIdle drops idle inodes that have lost their token. Most were removed by another node, which this client is not
-// told. It is called for each new inode, and examines only a few.
+// trimIdle drops idle inodes that have lost their token or a name. Most were removed by another node, which this
+// client is not told. It is called for each new inode, and examines only a few.
 func (c *Client) trimIdle() {
 	c.inodesCreated++
 	for i := 0; i < 4 && c.idle.Len() > trimAge; i++ {
@@ -26,10 +27,17 @@ func (c *Client) trimIdle() {
 		}
 		c.trimNext = e.Next()
 		n := e.Value.(*inode)
-		if n.hadToken && n.token == token.None && c.inodesCreated-n.lastUsed > trimAge && n.pending == 0 &&
+		if n.trimmable && n.token == token.None && c.inodesCreated-n.lastUsed > trimAge && n.pending == 0 &&
 			n.users == 0 && n.err == 0 && n.idle == e && c.handles[n.handle] == n {
 			c.dropInode(n)
 		}
+	}
+}
+
+// markUnnamed records that a cached name no longer leads to a file.
+func (c *Client) markUnnamed(file rpc.Handle) {
+	if n := c.handles[file]; n != nil {
+		n.trimmable = true
 	}
 }
 

@@ -38,3 +38,26 @@ func TestRevokedInodesAreDropped(t *testing.T) {
 		}
 	}
 }
+
+// A directory grant lists changed names, often without tokens. No revocation reports the removal of those files.
+func TestReplacedInodesAreDropped(t *testing.T) {
+	c := &Client{handles: map[rpc.Handle]*inode{}}
+	d := c.getInode("directory")
+	d.dir = &directory{names: map[string]dentry{}}
+	grant := func(name string, file rpc.Handle) {
+		c.downgrade(d, token.None)
+		c.handleGrant(d, &rpc.Reply{Count: 1, Entries: []rpc.Entry{{Token: token.Read}, {Name: name, File: file}}})
+	}
+	grant("unchanged", "unchanged")
+	for i := range 10 * trimAge {
+		grant("replaced", fmt.Sprint("replaced", i))
+		grant("removed", fmt.Sprint("removed", i))
+		grant("removed", "")
+	}
+	if len(c.handles) > 2*trimAge {
+		t.Errorf("%d inodes are cached", len(c.handles))
+	}
+	if c.handles["unchanged"] == nil {
+		t.Error("the inode of an unchanged name was dropped")
+	}
+}

@@ -216,7 +216,7 @@ func (c *Client) cacheEntry(e *rpc.Entry) {
 
 // downgrade lowers the token of n to at most keep.
 func (c *Client) downgrade(n *inode, keep token.Mode) {
-	n.hadToken, n.token = n.hadToken || n.token != token.None, min(n.token, keep)
+	n.trimmable, n.token = n.trimmable || n.token != token.None, min(n.token, keep)
 	if n.extending { // other nodes may see the new size from now on
 		n.markSizeStale()
 	}
