@@ -108,7 +108,7 @@ func (h *Host) HandleOnce(serving context.Context, method string, handler ics.Ha
 		if life := h.Life(ics.Caller(ctx).Node); life.Err() == nil { // otherwise the node has only just joined
 			defer context.AfterFunc(life, cancel)()
 		}
-		return handler(WithCaller(ctx, func() bool { return true }), req)
+		return handler(ThroughOutages(ctx), req)
 	}
 	h.Transport.Handle(method, handler)
 	h.Transport.Handle(method+slotSuffix, func(ctx context.Context, _ []byte) (proto.Message, error) {

@@ -2,6 +2,7 @@ package iod
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"ssi/internal/gate"
@@ -53,6 +54,33 @@ type callerKey struct{}
 // returns true. Their requests must be safe to repeat after any delay. waits must be nil or safe for concurrent use.
 func WithCaller(ctx context.Context, waits func() bool) context.Context {
 	return context.WithValue(ctx, callerKey{}, waits)
+}
+
+// ThroughOutages is WithCaller for a caller that waits until ctx ends.
+func ThroughOutages(ctx context.Context) context.Context {
+	return WithCaller(ctx, func() bool { return true })
+}
+
+// WithTimeout is like context.WithTimeout. However, the period starts again if an outage has overlapped it and the
+// caller that was given to WithCaller still waits.
+func (h *Host) WithTimeout(ctx context.Context, period time.Duration) (context.Context, context.CancelFunc) {
+	waits := callerOf(ctx)
+	if waits == nil {
+		return context.WithTimeout(ctx, period)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var timer sync.WaitGroup
+	timer.Go(func() {
+		for began := time.Now(); retry.Pause(ctx, period) == nil; began = time.Now() {
+			if !h.FencedSince(began) || !waits() {
+				cancel(context.DeadlineExceeded)
+			}
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		timer.Wait()
+	}
 }
 
 func callerOf(ctx context.Context) (waits func() bool) {
