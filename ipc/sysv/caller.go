@@ -60,7 +60,7 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		c.Fail(e)
 		return
 	}
-	if err := s.watched.flushFor(ctx, home); err != nil {
+	if err := s.flushFor(ctx, c, home); err != nil {
 		s.fail(ctx, c, err)
 		return
 	}
@@ -83,6 +83,15 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		}
 	}
 	s.conclude(ctx, c, reply, err, c.Args[1])
+}
+
+// flushFor is like watched.flushFor, but outlasts network outages for as long as c waits.
+func (s *Service) flushFor(ctx context.Context, c *gate.Call, home id.Node) error {
+	for outages := s.host.WatchOutages(home); ; {
+		if err := s.watched.flushFor(ctx, home); err == nil || !outages.Survived(ctx, c.Waits) {
+			return err
+		}
+	}
 }
 
 // prepare reads what an operation needs, and how long it may wait.
@@ -136,7 +145,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	info := command == call.IPCInfo || command == k.info
 	if counts(c.Nr, command) && home != 0 {
 		if c.Aside(); here {
-			if !s.awaitWaiters(ctx, identifier) && ctx.Err() == nil {
+			if !s.awaitWaiters(iod.WithCaller(ctx, c.MayWait), identifier) && ctx.Err() == nil {
 				c.Fail(unix.EIO)
 			}
 			return
@@ -150,7 +159,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	case !ok:
 		return
 	case info:
-		s.info(ctx, c, k, command)
+		s.info(iod.WithCaller(ctx, c.MayWait), c, k, command)
 		return
 	case here:
 		home = s.host.Self
@@ -158,7 +167,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		c.Fail(unix.EINVAL)
 		return
 	}
-	if err := s.watched.flushFor(ctx, home); err != nil {
+	if err := s.flushFor(ctx, c, home); err != nil {
 		s.fail(ctx, c, err)
 		return
 	}
@@ -168,7 +177,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	case command == unix.IPC_SET:
 		r.read(c, at, k.size)
 	case c.Nr == unix.SYS_SEMCTL && command == call.SetAll:
-		count, err := s.count(ctx, home, r)
+		count, err := s.count(iod.WithCaller(ctx, c.MayWait), home, r)
 		if err != nil {
 			s.fail(ctx, c, err)
 			return
@@ -182,7 +191,8 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 // count is how many semaphores the set of a request has; 0 if there is none.
 func (s *Service) count(ctx context.Context, home id.Node, r *Request) (int, error) {
 	args := []uint64{r.GetArgs()[0], 0, call.SemStatAny, 0, 0} // that needs no right
-	reply, err := s.ask(ctx, home, &Request{Nr: unix.SYS_SEMCTL, Args: args})
+	var reply Reply
+	err := s.host.Call(ctx, home, methodTry, &Request{Nr: unix.SYS_SEMCTL, Args: args}, &reply)
 	return countOf(reply.GetOut()), err
 }
 

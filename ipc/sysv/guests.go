@@ -53,7 +53,7 @@ func (s *Service) guest(pid int32, user uint32) (*guest, error) {
 	began := s.undo.begin(func() {
 		watched := sync.OnceFunc(func() { close(g.watched) })
 		defer watched()
-		s.undo.awaitEnd(origin, &Process{Pid: pid}, func(bool) { watched() }, func(seen bool) {
+		s.undo.awaitEnd(origin, &Process{Pid: pid}, func(watchEvent) { watched() }, func(seen bool) {
 			if seen { // else it has outlived its origin
 				kill()
 				g.calls.Lock()

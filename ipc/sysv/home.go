@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/sys"
@@ -35,7 +36,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	if err != nil {
 		return nil, errno.New(errno.Invalid, "", s.host.Self, "%w", err)
 	}
-	if err := s.undo.awaitInherited(ctx, from); err != nil {
+	if err := s.undo.unchecked.await(ctx, from); err != nil {
 		return nil, err
 	}
 	j := job{operation: o, wait: wait, key: callKey{from, r.GetSeq()},
@@ -52,8 +53,8 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		var remove func()
 		j.waiter, remove = s.waiters.add(j.key)
 		defer remove()
-	} else if counts(o.nr, int32(o.args[2])) && !s.awaitWaiters(ctx, int32(o.args[0])) {
-		return &Reply{Done: true, Value: -int64(unix.EIO)}, nil
+	} else if counts(o.nr, int32(o.args[2])) && !s.awaitWaiters(iod.ThroughOutages(ctx), int32(o.args[0])) {
+		return &Reply{Done: true, Value: -int64(unix.EIO)}, context.Cause(ctx) // the caller repeats a late call
 	}
 	run := func(ctx context.Context) (*Reply, error) {
 		if o.undo {

@@ -43,7 +43,8 @@ func (s *Service) inherit() error {
 func (u *undo) inherit(d *deputy) {
 	p := newProcess(processKey{id.Node(d.get(fieldOrigin)), int32(d.get(fieldOwner))}, d)
 	p.node.Store(uint32(d.get(fieldNode)))
-	u.processes[p.key], u.inherited[p.key.origin] = p, append(u.inherited[p.key.origin], p)
+	u.processes[p.key], u.inherited = p, append(u.inherited, p)
+	u.unchecked.add(p)
 }
 
 // resume watches the inherited processes. It waits for the membership, without which every node would seem dead.
@@ -61,23 +62,9 @@ func (s *Service) resume(ctx context.Context) {
 		}
 	}
 	s.ledger.bind(s.host.Life)
-	for _, all := range u.inherited {
-		for _, p := range all {
-			u.begin(func() { u.follow(p) })
-		}
+	for _, p := range u.inherited {
+		u.begin(func() { u.follow(p) })
 	}
-}
-
-// awaitInherited waits until the adjustments of a node's processes that exited while iod was down are applied.
-func (u *undo) awaitInherited(ctx context.Context, origin id.Node) error {
-	for _, p := range u.inherited[origin] {
-		select {
-		case <-p.checked:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return nil
 }
 
 // assign records whose adjustments the deputy has.

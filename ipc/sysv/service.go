@@ -10,7 +10,6 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
-	"ssi/internal/id"
 	"ssi/internal/retry"
 )
 
@@ -53,8 +52,7 @@ type Service struct {
 // New takes the calls of System V, but for shmat(2) and shmdt(2). Run closes the launcher.
 func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err error) {
 	s = &Service{host: h, kinds: newKinds(h), segments: segments, guests: guests{all: map[int32]*guest{}}}
-	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{},
-		inherited: map[id.Node][]*process{}}
+	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.last.deputies = &s.deputies
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
 	if err = s.deputies.open(launcher); err == nil {

@@ -32,8 +32,9 @@ type undo struct {
 	ctx      context.Context // ends with the role
 	end      context.CancelFunc
 	wg       sync.WaitGroup
-	// inherited has the processes of the previous iod by origin. It is constant after New.
-	inherited map[id.Node][]*process
+	// inherited has the processes of the previous iod. It is constant after New.
+	inherited []*process
+	unchecked unchecked
 
 	mu        sync.Mutex
 	processes map[processKey]*process
@@ -55,13 +56,12 @@ type process struct {
 	yield   atomic.Pointer[context.CancelCauseFunc] // has who waits in the kernel give up its turn
 	node    atomic.Uint32                           // from which it has last called; 0: it has moved since
 	watched chan struct{}                           // closed when its origin knows of it
-	checked chan struct{}                           // closed when it was seen alive, or its adjustments are applied
 	ended   chan struct{}
 }
 
 func newProcess(key processKey, d *deputy) *process {
 	return &process{key: key, deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}),
-		checked: make(chan struct{}), ended: make(chan struct{})}
+		ended: make(chan struct{})}
 }
 
 // setNode sets p.node, also for the next iod. The caller has the turn, or holds undo.mu while p is in undo.processes.
@@ -234,10 +234,12 @@ func (u *undo) begin(f func()) bool {
 // elsewhere, and its surrogate for a moment.
 func (u *undo) follow(p *process) {
 	key, life := p.key, u.host.Life(p.key.origin)
-	watched, checked := sync.OnceFunc(func() { close(p.watched) }), sync.OnceFunc(func() { close(p.checked) })
-	heard := func(alive bool) {
-		if watched(); alive {
-			checked()
+	watched := sync.OnceFunc(func() { close(p.watched) })
+	heard := func(e watchEvent) {
+		if watched(); e == watchAlive {
+			u.unchecked.remove(p)
+		} else if e == watchBroken {
+			u.unchecked.add(p)
 		}
 	}
 	now, _ := u.host.Session(key.origin)
@@ -254,7 +256,7 @@ func (u *undo) follow(p *process) {
 		}
 		if watched(); u.ctx.Err() == nil { // else the next iod takes over
 			u.apply(p)
-			checked()
+			u.unchecked.remove(p)
 		}
 	}
 	if orphan { // its origin may have reused the PID
@@ -276,10 +278,19 @@ func (u *undo) apply(p *process) {
 	u.deputies.give(p.deputy)
 }
 
+// watchEvent is what a Watch stream reports about a process.
+type watchEvent int
+
+const (
+	watchAlive  watchEvent = iota
+	watchEnded             // the process, its node or this daemon
+	watchBroken            // the stream has failed, and will be opened again
+)
+
 // awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and has said
 // so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush. It calls
 // heard after each answer or failure.
-func (u *undo) awaitEnd(n id.Node, p *Process, heard func(alive bool), then func(seen bool)) {
+func (u *undo) awaitEnd(n id.Node, p *Process, heard func(watchEvent), then func(seen bool)) {
 	var once sync.Once
 	defer once.Do(func() { then(false) })
 	ctx, cancel := context.WithCancel(u.ctx)
@@ -292,14 +303,21 @@ func (u *undo) awaitEnd(n id.Node, p *Process, heard func(alive bool), then func
 			if err := proto.Unmarshal(b, &is); err != nil {
 				return err
 			}
-			if heard(!is.GetEnded()); is.GetEnded() {
+			if is.GetEnded() {
+				heard(watchEnded)
 				once.Do(func() { then(seen) })
 				cancel()
+			} else {
+				heard(watchAlive)
 			}
 			seen = true
 			return nil
 		})
-		heard(false) // who waits for that has waited enough
+		if ctx.Err() == nil {
+			heard(watchBroken)
+		} else {
+			heard(watchEnded)
+		}
 	}
 }
 

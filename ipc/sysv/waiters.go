@@ -67,7 +67,7 @@ func counts(nr int, command int32) bool {
 // has ended. A caller sleeps from the moment when it is caught, and who sees that expects to find it counted. It
 // reports false if a node has not confirmed that within countTime.
 func (s *Service) awaitWaiters(ctx context.Context, set int32) bool {
-	ctx, cancel := context.WithTimeout(ctx, countTime)
+	ctx, cancel := s.host.WithTimeout(ctx, countTime)
 	defer cancel()
 	_, err := iod.All(s.host, func(n id.Node) (struct{}, error) {
 		var missing []uint64
