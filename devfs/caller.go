@@ -13,9 +13,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/iod"
 	"ssi/devfs/class"
 	"ssi/devfs/remote"
 	"ssi/internal/fuse"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -113,9 +115,12 @@ func (i intent) awaitReturn(ctx context.Context) {
 	}
 }
 
-// patient is a context for a request that is not to fail for a signal, unless it takes long.
+// patient is a context for a request that is not to fail for a signal, unless it takes long. It outlasts network
+// outages, except for ssi's daemons.
 func (d *Devices) patient(r *fuse.Request) context.Context {
-	ctx, cancel := context.WithCancel(d.ctx)
+	tid := r.PID
+	waits := func() bool { return !doomed(tid) && keeper.RoleOf(int(tid)) == "" }
+	ctx, cancel := context.WithCancel(iod.WithCaller(d.ctx, waits))
 	context.AfterFunc(r.Context(d.ctx), func() { time.AfterFunc(patience, cancel) })
 	return ctx
 }

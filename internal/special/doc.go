@@ -10,8 +10,7 @@
 //
 // The same Hook asks iod to wake the waiters on a futex in a file, because cfs must not open the file.
 //
-// There are no goroutines and no locks. A Hook keeps up to maxIdle idle connections; the constant patience is its
-// reply timeout.
+// There are no goroutines and no locks. A Hook keeps up to maxIdle idle connections.
 //
 // The package must never make stat(2) wait for iod.
 package special

@@ -28,7 +28,7 @@ const (
 const MethodWake = "ssi.ipc.WakeFutex"
 
 const (
-	// workTime is how long the role iod works for one answer, and patience how long that is waited for.
+	// workTime is how long iod works for one answer. patience limits Wake, and the repetition of a failed request.
 	workTime, patience = 5 * time.Second, 10 * time.Second
 	maxIdle            = 4
 )
@@ -101,6 +101,8 @@ func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.
 
 // Wake has the role iod call Wake of a word.
 func (h *Hook) Wake(ctx context.Context, w futex.Word) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
 	switch v, err := h.ask(ctx, MethodWake, w); {
 	case err != nil:
 		return fmt.Errorf("iod does not answer: %w", err)
@@ -112,12 +114,16 @@ func (h *Hook) Wake(ctx context.Context, w futex.Word) error {
 	return nil
 }
 
-// ask asks the role, and the next one if that is killed.
+// ask calls iod, and its successor if it is killed. A call has no time limit, because iod may be waiting for CFS, and
+// PID 1 restarts it if it hangs.
 func (h *Hook) ask(ctx context.Context, method string, params any) (v verdict, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	err = context.Canceled
+	var firstFailure time.Time
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		if err != nil && firstFailure.IsZero() {
+			firstFailure = time.Now()
+		} else if err != nil && time.Since(firstFailure) > patience {
+			return v, err
+		}
 		var c *api.Client
 		if c, err = h.connect(ctx); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
 			return v, nil // PID 1 keeps the socket of a role that has run
@@ -132,10 +138,10 @@ func (h *Hook) ask(ctx context.Context, method string, params any) (v verdict, e
 			}
 		}
 		if _ = c.Close(); err == nil {
-			break
+			return v, nil
 		}
 	}
-	return v, err
+	return v, context.Cause(ctx)
 }
 
 func (h *Hook) connect(ctx context.Context) (*api.Client, error) {

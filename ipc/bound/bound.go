@@ -29,7 +29,7 @@ const (
 
 // sockets is those of other nodes that are in use here.
 type sockets struct {
-	self  id.Node
+	host  *iod.Host
 	relay *relay.Relay
 	homes *names.Table
 	ctx   context.Context // ends with run
@@ -43,7 +43,7 @@ type sockets struct {
 
 // New makes the part of the role.
 func New(h *iod.Host, r *relay.Relay) iod.Part {
-	s := &sockets{self: h.Self, relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
+	s := &sockets{host: h, relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	r.Handle(kind, connectHere)
 	h.API.Handle(special.MethodConnect, special.Serve(s.prepare))
@@ -78,6 +78,7 @@ func connectHere(_ context.Context, c relay.Call) (relay.End, error) {
 
 // prepare makes ready what the kernel is about to look for.
 func (s *sockets) prepare(ctx context.Context, u special.Use) error {
+	ctx = iod.ThroughOutages(ctx)
 	c, err := callerOf(u)
 	if err != nil {
 		return err
@@ -117,7 +118,7 @@ func (s *sockets) find(ctx context.Context, call relay.Call) (id.Node, error) {
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", unix.ECONNREFUSED, err)
-	} else if found.Node == s.self {
+	} else if found.Node == s.host.Self {
 		return 0, nil
 	}
 	return found.Node, nil

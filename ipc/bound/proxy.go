@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/special"
@@ -192,7 +193,7 @@ func (p *proxy) accept() (some bool) {
 func (p *proxy) connectLate(fd int, who sys.Identity) {
 	call := p.call
 	call.Who = who
-	ctx, cancel := context.WithTimeout(p.sockets.ctx, time.Minute)
+	ctx, cancel := p.sockets.host.WithTimeout(iod.ThroughOutages(p.sockets.ctx), time.Minute)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
 		link, _, err := p.sockets.dial(ctx, id.Node(p.home.Load()), call)

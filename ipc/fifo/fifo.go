@@ -176,6 +176,7 @@ func (s *fifos) charge(f *fifo, uid uint32) bool {
 
 // prepare makes ready what an open needs.
 func (s *fifos) prepare(ctx context.Context, u special.Use) error {
+	ctx = iod.ThroughOutages(ctx)
 	s.mu.Lock()
 	for _, f := range s.table { // its last call is over
 		f.readers.remove(u.TID)

@@ -28,7 +28,7 @@
 // # Limits
 //
 // The package allows maxLinks links and in-flight descriptors, maxDatagram bytes per message, and maxSenders datagram
-// senders that can receive replies. Dialing times out after dialTime.
+// senders that can receive replies. Dialing times out after dialTime, except in a network outage.
 //
 // A link must never continue after dropping a descriptor or part of a stream, or let a program see the daemon as its
 // peer.

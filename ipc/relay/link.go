@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/ipc/relay/relaypb"
@@ -219,7 +220,8 @@ func (l *Link) consume() error {
 }
 
 func (l *Link) tellDeaf() error {
-	return l.relay.host.Call(l.ctx, l.node, methodDeaf, wrapperspb.UInt64(l.number), &emptypb.Empty{})
+	return l.relay.host.Call(iod.ThroughOutages(l.ctx), l.node, methodDeaf, wrapperspb.UInt64(l.number),
+		&emptypb.Empty{})
 }
 
 // send writes frames.

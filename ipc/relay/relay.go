@@ -163,7 +163,7 @@ func (r *Relay) Dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 }
 
 func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	ctx, cancel := r.host.WithTimeout(iod.ThroughOutages(ctx), dialTime)
 	defer cancel()
 	header, err := proto.Marshal(&relaypb.Request{Kind: c.Kind, Address: c.Address, Name: []byte(c.Name),
 		Type: int32(c.Type), Who: identityToWire(c.Who)})
