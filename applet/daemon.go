@@ -18,6 +18,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/retry"
 )
 
 // CallTimeout is how long a command waits for the answer of its node daemon.
@@ -38,13 +39,13 @@ func Call[R any](ctx context.Context, env *Env, method string, params any) (R, e
 
 func callOnce[R any](ctx context.Context, env *Env, method string, params any) (R, error) {
 	var result R
-	ctx, cancel := context.WithTimeoutCause(ctx, CallTimeout,
-		fmt.Errorf("the ssi daemon of this machine gave no answer within %v", CallTimeout))
-	defer cancel()
-	c, err := env.Dial(ctx)
+	c, err := env.Dial(ctx) // not timed, because the path lookup may wait for a shared root
 	if err != nil {
 		return result, err
 	}
+	ctx, cancel := retry.WithRunningTimeout(ctx, CallTimeout,
+		fmt.Errorf("the ssi daemon of this machine gave no answer within %v", CallTimeout))
+	defer cancel()
 	err = c.Call(ctx, method, params, &result)
 	if cerr := c.Close(); err == nil {
 		err = cerr

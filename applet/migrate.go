@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/pty"
 	"ssi/internal/retry"
@@ -74,12 +75,15 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 			}
 			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
-				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory}
-				if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
-					var made []api.Migration
-					made, err = move(cmd.Context(), env, req)
-					moves = append(moves, made...)
-				}
+				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory, Wait: true}
+				err := throughOutages(cmd.Context(), env, "migrate", func() (err error) {
+					if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
+						var made []api.Migration
+						made, err = move(cmd.Context(), env, req)
+						moves = append(moves, made...)
+					}
+					return err
+				})
 				if _, wrong := errors.AsType[*UsageError](err); wrong {
 					return err
 				} else if err != nil {
@@ -102,12 +106,34 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 		"onnode(1)", "where_pid(1)", "ssi-checkpoint(1)")
 }
 
-func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
-	place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID})
-	if err != nil {
-		return nil, err
+// throughOutages calls attempt once this node serves, and again if it fails while the node is fenced.
+func throughOutages(ctx context.Context, env *Env, name string, attempt func() error) error {
+	for {
+		if _, err := statusAfterOutage(ctx, env, name); err != nil {
+			return err
+		}
+		err := attempt()
+		if err == nil {
+			return nil
+		} else if s, failed := Status(ctx, env); failed != nil || s.Serving {
+			return err
+		}
 	}
-	return migrate(ctx, env, place.Node, req, []id.PID{req.PID})
+}
+
+func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
+	// At the start and end of an outage, this node serves while others are unreachable.
+	const maxTries = 20
+	tries := 0
+	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
+		place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID, Retry: true})
+		if err == nil {
+			return migrate(ctx, env, place.Node, req, []id.PID{req.PID})
+		} else if tries++; !req.Wait || !errno.Is(err, errno.Timeout) || tries == maxTries {
+			return nil, err
+		}
+	}
+	return nil, context.Cause(ctx)
 }
 
 // migrateTogether moves all processes of a request.
@@ -222,7 +248,7 @@ func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProces
 	exe, err := os.Executable()
 	if err == nil {
 		_, err = env.Exec(ctx, ExecRequest{Name: "migrate", Node: n, Path: exe, Dir: "/", Stdout: &out, Stderr: &why,
-			Argv: argv})
+			Argv: argv, Wait: req.Wait})
 	}
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
 // processEntries is the commands about processes.
@@ -42,7 +43,7 @@ type listing struct {
 
 // listProcesses asks for processes and puts them in the order of node and PID.
 func listProcesses(ctx context.Context, env *Env, req api.ListProcesses) (*listing, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, api.MaxNodeTimeout*time.Millisecond+CallTimeout,
+	ctx, cancel := retry.WithRunningTimeout(ctx, api.MaxNodeTimeout*time.Millisecond+CallTimeout,
 		fmt.Errorf("the ssi daemon of this machine did not finish the list"))
 	defer cancel()
 	l := &listing{Processes: []api.Process{}}

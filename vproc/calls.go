@@ -56,11 +56,13 @@ func (c syscallHandler) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	return c.remote.Quick(r)
 }
 
-// watchOutage implements gate.Config.WatchOutage. Calls that can start a migration are not repeated.
+// watchOutage implements gate.Config.WatchOutage.
 func (s *Space) watchOutage(r *call.Request) (occurred func() bool) {
 	switch r.Nr {
-	case call.Rexecve, call.Migrate, call.Rfork, call.Ptrace, call.PerfEventOpen:
+	case call.Rexecve, call.Ptrace, call.PerfEventOpen: // a migration may have started
 		return nil
+	case call.Migrate, call.Rfork: // see migrations.handleSyscall
+		return func() bool { return true }
 	}
 	before, changed := s.cluster.Serving().Get()
 	return func() bool { return !before.OK || poll.Closed(changed) }

@@ -9,6 +9,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/vproc/migrate"
 	"ssi/vproc/rexec"
 )
 
@@ -32,17 +33,26 @@ type signalRequest struct {
 // api.ProcessMigrate.
 type migrations struct{ *Space }
 
-// handleSyscall serves migrate(int node) and rfork(int node).
+// handleSyscall serves migrate(int node) and rfork(int node). ETIMEDOUT means that an outage has kept the migration
+// from starting; see watchOutage.
 func (m migrations) handleSyscall(ctx context.Context, r *call.Request) call.Outcome {
 	pid, tid := id.PID(r.Caller.PID), int(r.Caller.TID)
 	to, ok := m.target(ctx, pid, int(r.Int(0)))
+	var e unix.Errno
 	switch {
 	case !ok:
-		return call.Fail(unix.EINVAL)
+		e = unix.EINVAL
+	case to != m.cluster.Self() && m.rexec.OutageWithin(0):
+		e = unix.ETIMEDOUT
 	case r.Nr == call.Rfork:
-		return call.Fail(m.rexec.Fork(pid, tid, to))
+		e = m.rexec.Fork(pid, tid, to)
+	default:
+		e = m.rexec.Migrate(pid, tid, to)
 	}
-	return call.Fail(m.rexec.Migrate(pid, tid, to))
+	if e == unix.EHOSTDOWN && m.rexec.OutageWithin(migrate.OutageGrace) {
+		e = unix.ETIMEDOUT
+	}
+	return call.Fail(e)
 }
 
 // target resolves a node argument.
@@ -89,7 +99,7 @@ func (m migrations) serveSignalRequests(ctx context.Context) {
 		}
 		err := errors.New("no such node")
 		if to, ok := m.target(ctx, a.pid, a.node); ok {
-			err = m.rexec.Move(ctx, a.pid, to, a.by)
+			err = m.rexec.ThroughOutages(ctx, to, func() error { return m.rexec.Move(ctx, a.pid, to, a.by) })
 		}
 		if err != nil {
 			m.log.Info("migration requested by SIGMIGRATE failed", "op", "migrate", "pid", a.pid, "err", err)

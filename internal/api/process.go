@@ -141,6 +141,7 @@ type MigrateProcess struct {
 	Group  bool     `json:"group,omitempty"`   // they are all that their node has of a process group
 	DryRun bool     `json:"dry_run,omitempty"` // both nodes look at it, and it stays
 	Memory string   `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
+	Wait   bool     `json:"wait,omitempty"`    // wait for the end of a network outage
 }
 
 // When the memory of a process that moves is sent.
@@ -172,6 +173,9 @@ type Migration struct {
 
 // WhereProcess asks which node runs a process.
 type WhereProcess struct {
+	// Retry makes the error for an unreachable member a Timeout, which distinguishes it from a node that is down.
+	Retry bool `json:"retry,omitempty"`
+
 	PID     id.PID  `json:"pid"`
 	Node    id.Node `json:"node,omitempty"` // for node-local PIDs: the node meant; 0 is the caller's
 	Timeout int     `json:"timeout,omitempty"`

@@ -1,6 +1,6 @@
 // Package retry implements exponential backoff with jitter. The delay doubles up to a limit, to avoid overloading
 // the peer. Each delay is randomly shortened by up to half, so that nodes affected by the same failure do not retry
-// together. Every wait ends when its context is canceled. The package has no goroutines.
+// together. Every wait ends when its context is canceled.
 package retry
 
 import (

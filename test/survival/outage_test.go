@@ -52,7 +52,8 @@ func TestOutage(t *testing.T) {
 			}
 			c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
 			finish := startConnections(c, "keys", "attach", "queue_names", "shm_names", "append", "shm_lock", "kill",
-				"kill_group")
+				"kill_group", "getncnt", "getncnt_remote", "setall", "sem_info", "undo", "connect_abstract",
+				"connect_path", "open_fifo", "open_device", "starting", "migrating")
 			isolate(c, 1)
 			isolate(c, 2)
 			testkit.Must(t, retry.Pause(t.Context(), length))
@@ -109,6 +110,54 @@ func TestStartDuringOutage(t *testing.T) {
 	c.ExpectEqual("runs", strings.TrimSpace(c.Must(3, "sort", "/run/ran")), "all\ndialed\nfenced\nsent")
 }
 
+// TestRestartDuringOutage checks that running and waiting commands survive a restart of their node daemon.
+func TestRestartDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.StartJob(2, "running", "onnode 3 sh -c 'mkfifo /run/go; echo ready; cat /run/go'")
+	c.WaitOutput(2, "cat /run/running", "ready")
+	isolate(c, 1)
+	isolate(c, 2)
+	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
+	c.StartJob(2, "waiting", `script -qec "onnode 3 sh -c 'echo once >>/run/ran'" /dev/null`)
+	c.WaitOutput(2, "cat /run/waiting", "onnode: waiting for node 3")
+	for range 2 { // a new daemon holds requests until it serves, so the second one dies with a request
+		c.Must(2, "pkill", "-9", "-P", "1", "-xf", "ssi node")
+		testkit.Must(t, retry.Pause(t.Context(), 17*time.Second)) // the outage outlasts the timeout of a request
+	}
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitJob(2, "waiting")
+	c.Must(3, "sh", "-c", "cat /run/ran >/run/go")
+	c.ExpectEqual("output", c.WaitJob(2, "running"), "ready\nonce")
+}
+
+// TestMigrateDuringOutage checks that each kind of request migrates its process after the outage.
+func TestMigrateDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	isolate(c, 1)
+	isolate(c, 2)
+	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving })
+	requests := map[string]string{
+		"call":   "assert libc.syscall(0x5506, 3) == 0",
+		"rfork":  "libc.syscall(0x5505, 3) and os._exit(os.wait()[1])",
+		"signal": "assert libc.sigqueue(os.getpid(), 16, 3) == 0",
+	}
+	for name, request := range requests {
+		c.StartJob(2, name, `python3 -uc 'import ctypes, os, time; libc = ctypes.CDLL(None); print("ready"); `+request+`
+while libc.syscall(0x5501) != 3: time.sleep(0.1)
+print("arrived")'`)
+		c.WaitOutput(2, "cat /run/"+name, "ready")
+	}
+	c.StartJob(2, "command", "sleep 999 & migrate 3 $!; kill $!")
+	c.WaitOutput(2, "cat /run/command", "migrate: waiting, because this node is fenced")
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	for name := range requests {
+		c.ExpectEqual(name, c.WaitJob(2, name), "ready\narrived")
+	}
+	c.WaitOutput(2, "cat /run/command", "has moved to node 3")
+}
+
 // TestStartNotRepeatedAfterDeath checks that an unanswered request is not sent to a node that has forgotten it.
 func TestStartNotRepeatedAfterDeath(t *testing.T) {
 	t.Parallel()
@@ -136,7 +185,8 @@ func TestKillDuringOutage(t *testing.T) {
 	c.Script(1, "echo data >/dev/shm/remote")
 	c.WaitMatch(2, "cat /dev/shm/remote", "data")
 	isolate(c, 2)
-	commands := map[string]string{"read": "cat /dev/shm/remote", "create": "touch /dev/shm/new", "key": "ipcmk -Q"}
+	commands := map[string]string{"read": "cat /dev/shm/remote", "create": "touch /dev/shm/new", "key": "ipcmk -Q",
+		"device": "ls /cluster/node1/dev", "migrate": "migrate 1 $$"}
 	for name, command := range commands {
 		c.StartJob(2, name, "timeout --foreground 20 "+command+" || echo $?")
 	}

@@ -216,7 +216,98 @@ def kill_group() -> None:
     count_signals(lambda _: os.kill(0, signal.SIGRTMIN))
 
 
+def repeat(action: Callable[[], object]) -> None:
+    for _ in rounds():
+        action()
+
+
+def semctl(node: str, operation: int) -> None:
+    semid = int(subprocess.check_output(["onnode", node, "ipcmk", "-S", "1"]).split()[-1])
+    repeat(lambda: call("semctl", semid, 0, operation, ctypes.create_string_buffer(999)))
+
+
+def getncnt() -> None:
+    semctl("2", 14)
+
+
+def getncnt_remote() -> None:
+    semctl("1", 14)
+
+
+def setall() -> None:
+    semctl("1", 17)
+
+
+def sem_info() -> None:
+    semctl("2", 19)
+
+
+def undo() -> None:
+    """A process with an adjustment exits, usually during the fault, and its parent then reads the value."""
+    semid = on_node_1("libc.semget(0, 1, 0o600)")
+    for _ in rounds():
+        if not os.fork():
+            call("semop", semid, (ctypes.c_short * 3)(0, 1, 0x1000), 1)
+            time.sleep(1)
+            os._exit(0)
+        assert os.wait()[1] == 0
+        assert call("semctl", semid, 0, 12) == 0
+
+
+def reconnect(name: str) -> None:
+    p = python(f"""import contextlib, socket
+server = socket.create_server({name!r}, family=socket.AF_UNIX); print(input())
+while True:
+    with server.accept()[0] as c, contextlib.suppress(OSError): c.send(b"x")""")
+    ask(p, 0)
+    for _ in rounds():
+        with socket.socket(socket.AF_UNIX) as c:
+            c.connect(name)
+            assert c.recv(1) == b"x"
+    p.kill()
+
+
+def connect_abstract() -> None:
+    reconnect("\0again")
+
+
+def connect_path() -> None:
+    reconnect("/srv/socket")
+
+
+def open_fifo() -> None:
+    os.mkfifo("/srv/fifo")
+    p = python("""import os, sys
+fd = os.open("/srv/fifo", os.O_RDWR)
+for line in sys.stdin: print(len(os.read(fd, int(line))))""")
+    ask(p, 0)
+    for n in rounds():
+        with open("/srv/fifo", "w") as f:
+            f.write("x")
+    for _ in range(n + 1):
+        assert ask(p, 1) == 1
+
+
+def open_device() -> None:
+    p = python("import os; input(); print(os.ttyname(os.openpty()[1])[9:]); input()")
+    name = f"/cluster/node3/dev/pts/{ask(p, 0)}"
+    repeat(lambda: os.close(os.open(name, os.O_RDWR | os.O_NOCTTY)))
+    p.kill()
+
+
+def starting() -> None:
+    repeat(lambda: subprocess.run(["onnode", "3", "onnode", "1", "true"], check=True))
+
+
+def migrating() -> None:
+    p = peer("cat")
+    ask(p, 0)
+    echo(p, lambda n: subprocess.run(["migrate", str(n % 3 + 1), str(p.pid)], check=True, stdout=subprocess.DEVNULL))
+
+
 KINDS = (command, nested, migrated, tcp, unix, memory, file, sysv, mqueue,
-         keys, attach, queue_names, shm_names, append, shm_lock, kill, kill_group)
+         keys, attach, queue_names, shm_names, append, shm_lock, kill, kill_group,
+         getncnt, getncnt_remote, setall, sem_info, undo, connect_abstract, connect_path, open_fifo, open_device,
+         starting, migrating)
 {f.__name__: f for f in KINDS}[sys.argv[1]]()
 print("ok")

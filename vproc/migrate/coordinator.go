@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -46,6 +47,10 @@ type CoordinatorConfig struct {
 	DialRexecd func(connType byte, node id.Node) (net.Conn, error)
 	// WatchSurrogate keeps the location of a migrated process in Places until its surrogate exits.
 	WatchSurrogate func(id.PID)
+	// OutageWithin reports whether this node was out of contact with the cluster during the given period.
+	OutageWithin func(time.Duration) bool
+	// HasLeft reports whether a node is not a member.
+	HasLeft func(id.Node) bool
 	// Go runs a function on a goroutine that the daemon waits for. It returns false during shutdown.
 	Go func(func()) bool
 }
@@ -70,6 +75,10 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 	}
 	if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, in.Memory) {
 		return errno.New(errno.Invalid, "", 0, "invalid memory mode %q: must be full, pre or post", in.Memory)
+	}
+	if in.Wait {
+		in.Wait = false
+		return co.ThroughOutages(ctx, in.To, func() error { return co.HandleMigrate(ctx, call, in) })
 	}
 	if len(in.With) > 0 {
 		return co.migrateGroup(ctx, call, in)
@@ -192,7 +201,7 @@ func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
 	for _, m := range g {
 		conn, err := co.c.Peers.OpenBulk(opening, m.To, BulkMigration, nil)
 		if err != nil {
-			return err
+			return connectError{err}
 		}
 		defer func() { _ = conn.Close() }()
 		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()

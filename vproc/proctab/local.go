@@ -262,6 +262,11 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 		n = moved
 		exists, _, err = l.existsOn(ctx, n, req.PID, timeout)
 	}
+	if err != nil && req.Retry {
+		if _, down := l.choose("where", n); down == nil {
+			return n, errno.New(errno.Timeout, "", 0, "%w", err)
+		}
+	}
 	if err == nil && !exists {
 		err = errno.New(errno.NotFound, "where", 0, "no process %d on node %d", req.PID, n)
 	}

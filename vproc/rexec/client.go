@@ -95,7 +95,7 @@ type Here struct{ Node id.Node }
 
 func (h *Here) Error() string { return "node " + h.Node.String() + " is the local node" }
 
-// startTimeout bounds connecting to the node daemon and starting the relay.
+// startTimeout is how long the node daemon may take to start the relay.
 const startTimeout = 15 * time.Second
 
 // waitNoticeTime is how long a caller waits for a node before it calls Options.Waiting.
@@ -160,15 +160,21 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 // submit sends a request to the node daemon until that has passed it on.
 func (c *caller) submit(ctx context.Context, req *api.ExecRequest) (net.Conn, *api.ExecReply, error) {
 	began, tries, reported := time.Now(), 1, false
+	incarnations := "" // from the last reply that asked to wait
 	for range retry.Until(ctx, reconnectMinDelay, reconnectMaxDelay) {
 		conn, reply, err := c.upgrade(ctx, api.ExecRun, req)
-		if errors.Is(err, api.ErrEnded) && tries < startTries {
-			req.Again, tries = true, tries+1
+		if errors.Is(err, api.ErrEnded) && (tries < startTries || incarnations != "") {
+			req.Again, req.Incarnations, tries = true, incarnations, tries+1
+			continue
+		}
+		if e, ok := errors.AsType[*errno.Error](err); ok && req.Incarnations != "" && e.Op != api.OpConnect &&
+			mayBeOutage(err) { // the incarnations prevent a second start
 			continue
 		}
 		if err != nil || reply.Retry == "" {
 			return conn, reply, err
 		}
+		incarnations = reply.Incarnations
 		if _ = conn.Close(); !reported && time.Since(began) > waitNoticeTime {
 			c.opts.Waiting(reply.Retry)
 			reported = true
@@ -179,12 +185,12 @@ func (c *caller) submit(ctx context.Context, req *api.ExecRequest) (net.Conn, *a
 
 // upgrade calls a method of the node daemon that hands over the connection.
 func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	client, err := c.self.dial(ctx)
+	client, err := c.self.dial(ctx) // not timed, because the path lookup may wait for a shared root
 	if err != nil {
 		return nil, nil, err
 	}
+	ctx, cancel := retry.WithRunningTimeout(ctx, startTimeout, context.DeadlineExceeded)
+	defer cancel()
 	reply := &api.ExecReply{}
 	conn, err := client.Upgrade(ctx, method, params, reply)
 	if err != nil {

@@ -3,6 +3,7 @@ package rexec
 import (
 	"context"
 	"sync"
+	"time"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
@@ -17,10 +18,12 @@ type handlers struct {
 	wg     sync.WaitGroup
 	start  chan struct{} // closed by the first unfence or fence
 
-	mu     sync.Mutex
-	fenced string // why remote requests are refused; empty if they are not
-	closed bool
-	active map[handler]id.Node // the peer node of each handler, or 0 for a local user
+	mu      sync.Mutex
+	fenced  string    // why remote requests are refused; empty if they are not
+	served  bool      // fenced has been empty
+	resumed time.Time // the end of the last outage
+	closed  bool
+	active  map[handler]id.Node // the peer node of each handler, or 0 for a local user
 }
 
 // handler is a command or relay that can be canceled.
@@ -110,7 +113,10 @@ func (s *handlers) failAll(f *Failure, match func(peer id.Node) bool) {
 func (s *handlers) fence(cause string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fenced = cause
+	if s.served && s.fenced != "" {
+		s.resumed = time.Now()
+	}
+	s.served, s.fenced = s.served || s.fenced == "", cause
 	select {
 	case <-s.start:
 	default:

@@ -97,7 +97,7 @@ func NewServer(c Config) (*Server, error) {
 	s.daemon = newControl(s, expired)
 	s.Coordinator = migrate.NewCoordinator(s.ctx, migrate.CoordinatorConfig{
 		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
-		View: c.View, KeepsContext: c.KeepsContext,
+		View: c.View, KeepsContext: c.KeepsContext, OutageWithin: s.OutageWithin, HasLeft: s.hasLeft,
 		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed,
 	})
 	return s, nil

@@ -70,12 +70,17 @@ func (s *Server) incarnations(n id.Node) string {
 // retryLater asks a waiting caller to repeat a request that could not be sent to a member. For other requests and
 // failures it returns err.
 func (s *Server) retryLater(call *api.Call, node id.Node, in *api.ExecRequest, err error) error {
-	outage := []errno.Kind{errno.Fenced, errno.Unavailable, errno.Timeout, errno.Stale, errno.Unknown}
-	if !in.Wait || in.Again || s.incarnations(node) == "" || !slices.Contains(outage, errno.KindOf(err)) {
+	if !in.Wait || in.Again || s.incarnations(node) == "" || !mayBeOutage(err) {
 		return err
 	}
-	_, err = call.Upgrade(api.ExecReply{Retry: err.Error()})
+	_, err = call.Upgrade(api.ExecReply{Retry: err.Error(), Incarnations: s.incarnations(node)})
 	return err
+}
+
+// mayBeOutage reports whether a network outage can cause err.
+func mayBeOutage(err error) bool {
+	kinds := []errno.Kind{errno.Fenced, errno.Unavailable, errno.Timeout, errno.Stale, errno.Unknown}
+	return slices.Contains(kinds, errno.KindOf(err))
 }
 
 // temporaryRefusal returns the error in a KindError frame if it only means that the other node has no lease yet. The

@@ -40,6 +40,14 @@ func (s *Server) Suspend(cause string) {
 		func(peer id.Node) bool { return peer != 0 })
 }
 
+// OutageWithin reports whether this node was out of contact with the cluster during the given period. The time before
+// it first served does not count.
+func (s *Server) OutageWithin(period time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.served && s.fenced != "" || time.Since(s.resumed) < period
+}
+
 func (s *Server) mayFreeze() bool {
 	return s.c.Freezer != nil && (s.c.MayRollBack == nil || !s.c.MayRollBack())
 }
