@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -23,6 +24,10 @@ import (
 	"ssi/internal/pty"
 	"ssi/internal/retry"
 )
+
+// locateTries limits the queries for the processes to migrate. At the start and end of an outage, this node serves
+// while others are unreachable.
+const locateTries = 20
 
 func newMigrate(env *Env) *cobra.Command {
 	var dryRun, groups, together bool
@@ -76,14 +81,8 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
 				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory, Wait: true}
-				err := throughOutages(cmd.Context(), env, "migrate", func() (err error) {
-					if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
-						var made []api.Migration
-						made, err = move(cmd.Context(), env, req)
-						moves = append(moves, made...)
-					}
-					return err
-				})
+				made, err := migrateThroughOutages(cmd.Context(), env, args[0], req, move)
+				moves = append(moves, made...)
 				if _, wrong := errors.AsType[*UsageError](err); wrong {
 					return err
 				} else if err != nil {
@@ -106,30 +105,64 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 		"onnode(1)", "where_pid(1)", "ssi-checkpoint(1)")
 }
 
-// throughOutages calls attempt once this node serves, and again if it fails while the node is fenced.
-func throughOutages(ctx context.Context, env *Env, name string, attempt func() error) error {
-	for {
-		if _, err := statusAfterOutage(ctx, env, name); err != nil {
-			return err
+// migrateFunc migrates the processes that a request selects.
+type migrateFunc func(context.Context, *Env, api.MigrateProcess) ([]api.Migration, error)
+
+// migrateThroughOutages calls move once this node serves, and again if it fails while the node is fenced.
+func migrateThroughOutages(ctx context.Context, env *Env, target string, req api.MigrateProcess,
+	move migrateFunc) (moves []api.Migration, err error) {
+	if target == best { // a fenced node would choose itself
+		if _, err := statusAfterOutage(ctx, env, "migrate"); err != nil {
+			return nil, err
 		}
-		err := attempt()
-		if err == nil {
-			return nil
+	}
+	if req.To, err = runNode(ctx, env, target); err != nil {
+		return nil, err
+	}
+	for {
+		if _, err := statusAfterOutage(ctx, env, "migrate"); err != nil {
+			return moves, err
+		}
+		if moves, err = move(ctx, env, req); err == nil {
+			return moves, nil
 		} else if s, failed := Status(ctx, env); failed != nil || s.Serving {
-			return err
+			return moves, err
 		}
 	}
 }
 
+// listMembers returns the movable processes that belong together, by node. It fails if it finds fewer than the given
+// number while a node does not answer.
+func listMembers(ctx context.Context, env *Env, belongs func(api.Process) bool,
+	enough int) (map[id.Node][]id.PID, error) {
+	tries := 0
+	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
+		l, err := listProcesses(ctx, env, api.ListProcesses{})
+		if err != nil {
+			return nil, err
+		}
+		nodes, found := map[id.Node][]id.PID{}, 0
+		for _, p := range l.Processes {
+			if belongs(p) && movable(p) {
+				nodes[p.Node], found = append(nodes[p.Node], p.PID), found+1
+			}
+		}
+		if len(l.Errors) == 0 || found >= enough {
+			return nodes, nil
+		} else if tries++; tries == locateTries {
+			return nil, fmt.Errorf("cannot list the processes: %s", l.Errors[0])
+		}
+	}
+	return nil, context.Cause(ctx)
+}
+
 func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
-	// At the start and end of an outage, this node serves while others are unreachable.
-	const maxTries = 20
 	tries := 0
 	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
 		place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID, Retry: true})
 		if err == nil {
 			return migrate(ctx, env, place.Node, req, []id.PID{req.PID})
-		} else if tries++; !req.Wait || !errno.Is(err, errno.Timeout) || tries == maxTries {
+		} else if tries++; !req.Wait || !errno.Is(err, errno.Timeout) || tries == locateTries {
 			return nil, err
 		}
 	}
@@ -140,14 +173,18 @@ func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Mi
 func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
 	pids := append(req.With, req.PID)
 	return migrateAll(ctx, env, func(p api.Process) bool { return slices.Contains(pids, p.PID) }, req,
-		errors.New("none of these processes exists"))
+		len(pids), errors.New("none of these processes exists"))
 }
 
 // migrateGroup moves the process group that req.PID names: what runs on a node of it, or with 0 all.
 func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess, from id.Node) ([]api.Migration, error) {
 	req.Group = true
+	enough := math.MaxInt
+	if from != 0 { // one member shows that the node has answered
+		enough = 1
+	}
 	return migrateAll(ctx, env, func(p api.Process) bool { return p.PGID == req.PID && (from == 0 || p.Node == from) },
-		req, fmt.Errorf("there is no process group %d", req.PID))
+		req, enough, fmt.Errorf("there is no process group %d", req.PID))
 }
 
 // movable reports whether a process is worth a try.
@@ -156,22 +193,16 @@ func movable(p api.Process) bool {
 }
 
 // migrateAll moves processes that belong together; none is the error if there are none. They come and go, and one that
-// was not asked for may have been in the way: then it is tried again.
+// was not asked for may have been in the way: then it is tried again. See listMembers for enough.
 func migrateAll(ctx context.Context, env *Env, belongs func(api.Process) bool, req api.MigrateProcess,
-	none error) (moves []api.Migration, err error) {
+	enough int, none error) (moves []api.Migration, err error) {
 	const tries, patience = 10, 2 * time.Second
 	var before map[id.Node][]id.PID
 	began := time.Now()
 	for range tries {
-		l, failed := listProcesses(ctx, env, api.ListProcesses{})
+		nodes, failed := listMembers(ctx, env, belongs, enough)
 		if failed != nil {
 			return moves, failed
-		}
-		nodes := map[id.Node][]id.PID{}
-		for _, p := range l.Processes {
-			if belongs(p) && movable(p) {
-				nodes[p.Node] = append(nodes[p.Node], p.PID)
-			}
 		}
 		if len(nodes) == 0 || maps.EqualFunc(nodes, before, slices.Equal) {
 			return moves, cmp.Or(err, none)

@@ -42,7 +42,7 @@ func (m migrations) handleSyscall(ctx context.Context, r *call.Request) call.Out
 	switch {
 	case !ok:
 		e = unix.EINVAL
-	case to != m.cluster.Self() && m.rexec.OutageWithin(0):
+	case (to != m.cluster.Self() || r.Int(0) == bestNode) && m.rexec.OutageWithin(0):
 		e = unix.ETIMEDOUT
 	case r.Nr == call.Rfork:
 		e = m.rexec.Fork(pid, tid, to)
@@ -94,12 +94,12 @@ func (m migrations) handleSignal(c *call.Caller, pid id.PID, value *int32) unix.
 func (m migrations) serveSignalRequests(ctx context.Context) {
 	for {
 		a, ok := m.signalRequests.Get(ctx)
-		if !ok {
+		if !ok || a.node == bestNode && m.awaitServing(ctx) != nil { // a fenced node would choose itself
 			return
 		}
 		err := errors.New("no such node")
 		if to, ok := m.target(ctx, a.pid, a.node); ok {
-			err = m.rexec.ThroughOutages(ctx, to, func() error { return m.rexec.Move(ctx, a.pid, to, a.by) })
+			err = m.rexec.ThroughOutages(ctx, to, 0, func() error { return m.rexec.Move(ctx, a.pid, to, a.by) })
 		}
 		if err != nil {
 			m.log.Info("migration requested by SIGMIGRATE failed", "op", "migrate", "pid", a.pid, "err", err)

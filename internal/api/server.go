@@ -43,6 +43,15 @@ type Call struct {
 	done     bool // the connection serves no further call
 }
 
+// HungUp reports whether the caller has closed its connection.
+func (c *Call) HungUp() (closed bool) {
+	raw, err := c.conn.SyscallConn()
+	if err == nil {
+		err = raw.Control(func(fd uintptr) { closed = sys.Events(int(fd), 0)&unix.POLLHUP != 0 })
+	}
+	return closed || err != nil
+}
+
 // Params decodes the parameters of the call into v.
 func (c *Call) Params(v any) error {
 	if len(c.params) == 0 {

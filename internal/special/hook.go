@@ -28,7 +28,7 @@ const (
 const MethodWake = "ssi.ipc.WakeFutex"
 
 const (
-	// workTime is how long iod works for one answer. patience limits Wake, and the repetition of a failed request.
+	// workTime is how long iod works for one answer. patience is how long Wake waits for it.
 	workTime, patience = 5 * time.Second, 10 * time.Second
 	maxIdle            = 4
 )
@@ -117,11 +117,10 @@ func (h *Hook) Wake(ctx context.Context, w futex.Word) error {
 // ask calls iod, and its successor if it is killed. A call has no time limit, because iod may be waiting for CFS, and
 // PID 1 restarts it if it hangs.
 func (h *Hook) ask(ctx context.Context, method string, params any) (v verdict, err error) {
-	var firstFailure time.Time
+	const maxTries = 140 // about 10 s if they fail at once
+	tries := 0
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-		if err != nil && firstFailure.IsZero() {
-			firstFailure = time.Now()
-		} else if err != nil && time.Since(firstFailure) > patience {
+		if tries++; tries > maxTries {
 			return v, err
 		}
 		var c *api.Client

@@ -238,8 +238,6 @@ func (u *undo) follow(p *process) {
 	heard := func(e watchEvent) {
 		if watched(); e == watchAlive {
 			u.unchecked.remove(p)
-		} else if e == watchBroken {
-			u.unchecked.add(p)
 		}
 	}
 	now, _ := u.host.Session(key.origin)
@@ -263,7 +261,11 @@ func (u *undo) follow(p *process) {
 		finish(false)
 		return
 	}
-	u.awaitEnd(key.origin, &Process{Pid: key.pid}, heard, finish)
+	u.awaitEnd(key.origin, &Process{Pid: key.pid}, func(e watchEvent) {
+		if heard(e); e == watchBroken {
+			u.unchecked.add(p)
+		}
+	}, finish)
 }
 
 // apply applies the adjustments of a process that has ended, and forgets it.

@@ -158,6 +158,20 @@ print("arrived")'`)
 	c.WaitOutput(2, "cat /run/command", "has moved to node 3")
 }
 
+// TestMigrateCanceled checks that the daemon stops repeating a migration whose caller was killed.
+func TestMigrateCanceled(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	pid := c.Script(2, "setsid sleep 999 <&- >&- 2>&- & echo $!")
+	isolate(c, 1)
+	isolate(c, 2)
+	c.ExpectEqual("status", c.Script(2, "timeout --foreground 8 migrate 3 "+pid+" 2>/dev/null || echo $?"), "124")
+	c.WaitMatch(2, "echo calls $(ss -Hx src /run/ssi/ssi.sock | awk '$8 == 0' | wc -l)", "calls 0")
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitSettled(3)
+	c.ExpectEqual("node", c.Script(2, "cat /proc/"+pid+"/where"), "2")
+}
+
 // TestStartNotRepeatedAfterDeath checks that an unanswered request is not sent to a node that has forgotten it.
 func TestStartNotRepeatedAfterDeath(t *testing.T) {
 	t.Parallel()

@@ -78,7 +78,12 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 	}
 	if in.Wait {
 		in.Wait = false
-		return co.ThroughOutages(ctx, in.To, func() error { return co.HandleMigrate(ctx, call, in) })
+		return co.ThroughOutages(ctx, in.To, OutageGrace, func() error {
+			if call.HungUp() {
+				return errno.New(errno.NotFound, "", 0, "the caller has exited")
+			}
+			return co.HandleMigrate(ctx, call, in)
+		})
 	}
 	if len(in.With) > 0 {
 		return co.migrateGroup(ctx, call, in)

@@ -21,8 +21,9 @@ type connectError struct{ error }
 func (e connectError) Unwrap() error { return e.error }
 
 // ThroughOutages repeats a migration to a node while it fails because of a network outage. An outage that does not
-// fence this node may last for OutageGrace.
-func (co *Coordinator) ThroughOutages(ctx context.Context, to id.Node, attempt func() error) error {
+// fence this node may last for grace.
+func (co *Coordinator) ThroughOutages(ctx context.Context, to id.Node, grace time.Duration,
+	attempt func() error) error {
 	first := time.Now()
 	for range retry.Until(ctx, 100*time.Millisecond, time.Second) {
 		began := time.Now()
@@ -35,7 +36,7 @@ func (co *Coordinator) ThroughOutages(ctx context.Context, to id.Node, attempt f
 		case unix.EINVAL, unix.EPERM:
 		case unix.EHOSTDOWN:
 			unreachable := errors.As(err, &connectError{}) || errno.Is(err, errno.Fenced)
-			again = unreachable && began.Sub(first) < OutageGrace || co.c.OutageWithin(took+OutageGrace)
+			again = unreachable && began.Sub(first) < grace || co.c.OutageWithin(took+OutageGrace)
 		default:
 			again = co.c.OutageWithin(took)
 		}
