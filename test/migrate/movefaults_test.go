@@ -191,6 +191,32 @@ func moveWith(c *harness.Cluster, f moveFault) {
 	}
 }
 
+// TestSourceRexecdKilled checks that a migrated process stays on its node if rexecd crashes there before the commit
+// of another migration. A stopped rexecd on the target prevents that commit. Pre-copy would let the process run.
+func TestSourceRexecdKilled(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("wan"))
+	for _, job := range []struct{ name, program, flags, want string }{
+		{"one", talker + "1000000", "--memory full", "60b7 1000000 1\ndd8c 1000000 2\n.... 1000000 3\n"},
+		{"group", sharer, "-g", "1 True 1\n2 True 2\n3 True 3\n"},
+	} {
+		c.StartJob(1, job.name, harness.DialogPrelude+fmt.Sprintf(`run %s; ask a; migrate %s 2 $P >/dev/null; echo $P >/run/pid
+until rm /run/go 2>/dev/null; do sleep 0.01; done; migrate %[2]s 3 $P >/dev/null 2>&1 || ask b
+until rm /run/go 2>/dev/null; do sleep 0.01; done; migrate %[2]s 3 $P >/dev/null; ask c; end`, job.program, job.flags))
+		pid := c.Script(1, "until [ -s /run/pid ]; do sleep 0.01; done; cat /run/pid; rm /run/pid")
+		resume := c.StopDaemon(3, "rexecd")
+		c.Must(1, "touch", "/run/go")
+		c.WaitConsoleOutput(3, `ss -Hx | awk '$4 > 8000 { print "the dump is queued" }'`, "queued")
+		c.WaitConsoleOutput(2, "cat /proc/"+pid+"/status", "tracing stop")
+		c.KillDaemon(2, "rexecd")
+		resume()
+		c.WaitMatch(1, "cat /run/"+job.name, " 2\n")
+		c.WaitMatch(3, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$")
+		c.Must(1, "touch", "/run/go")
+		c.WaitMatch(1, "cat /run/"+job.name, "^"+job.want+"status 0\n")
+	}
+}
+
 // TestMovedLosses: forwarded connections survive restarts of the node daemons and of their owner's rexecd.
 func TestMovedLosses(t *testing.T) {
 	t.Parallel()

@@ -35,6 +35,8 @@ type Outgoing interface {
 	Request(token [protocol.TokenSize]byte) (*protocol.Request, error)
 	// User returns the user and group that started the command.
 	User() (uid, gid uint32)
+	// BeginCommit records that a restarted rexecd can no longer abort the migration.
+	BeginCommit()
 	// Commit ends the frozen process or makes it an intermediate surrogate. On error the process is unchanged.
 	// inGroup reports whether another process migrates with it.
 	Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,

@@ -79,6 +79,9 @@ func (g group) migrateFrozen(eng *Engine) error {
 		return nil
 	}
 	for _, m := range g {
+		if r, guest := m.route.(*guestRoute); guest {
+			r.cmd.BeginCommit()
+		}
 		defer m.holdMemory(m.p)()
 	}
 	return g.commit(eng, set.Shares())

@@ -247,6 +247,7 @@ func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.
 	c.p = newProcess(info.PID, j.Files()[persist.Pidfd])
 	c.p.guest, c.p.group, c.p.session = c.from != 0, c.identity.Group, sessionDigest(state.Session.Token)
 	c.canKeepLink.Store(state.CanKeepLink)
+	c.attempts.Store(uint32(state.Attempt))
 	c.exitSent.Store(state.ExitSent)
 	c.stops.Store(uint32(state.Job.LastStop))
 	c.running.Store(!state.Job.Stopped)
@@ -288,6 +289,13 @@ func (c *command) serveRecovered() {
 	defer c.runner.sessions.unbind(c)
 	if c.identity.PID != 0 && c.committed == nil && c.journal.State().Sent == 0 {
 		c.write(protocol.Frame(protocol.KindPlaced))
+	}
+	if c.journal.State().Migrating { // the process resumed when its tracer died
+		c.announceMu.Lock()
+		c.others.Go(func() { // the write may block
+			defer c.announceMu.Unlock()
+			c.announceAbort()
+		})
 	}
 	c.serve()
 }

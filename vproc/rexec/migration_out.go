@@ -75,6 +75,10 @@ func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node
 	return nil
 }
 
+func (o *outgoing) BeginCommit() {
+	o.c.journal.Update(func(s *persist.State) { s.Abortable = false })
+}
+
 func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,
 	inGroup func(int32) bool) error {
 	c, runner, pid := o.c, o.c.runner, o.c.identity.PID
@@ -130,12 +134,11 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	c.runner.tasks.Go(func() { // the writes may block
 		c.announceMu.Lock()
 		defer c.announceMu.Unlock()
-		c.journal.Update(func(s *persist.State) { s.Migrating = true })
+		c.journal.Update(func(s *persist.State) { s.Migrating, s.Abortable, s.Attempt = true, true, try })
 		c.write(protocol.Frame(protocol.KindMigration,
 			wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
 		if <-aborted {
-			c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
-			c.journal.Update(func(s *persist.State) { s.Migrating = false })
+			c.announceAbort()
 		}
 	})
 	for {
@@ -148,6 +151,12 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 			return aborted, fmt.Errorf(notFlushed, c.from)
 		}
 	}
+}
+
+// announceAbort lets the caller send again. It is harmless if the caller is not paused. c.announceMu must be held.
+func (c *command) announceAbort() {
+	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
+	c.journal.Update(func(s *persist.State) { s.Migrating = false })
 }
 
 // streams identifies the pipes and terminal that connect the process to its caller.

@@ -25,10 +25,12 @@ type State struct {
 	Status           unix.WaitStatus // valid with Exited, like Used
 	Used             usage.Usage
 
-	CanKeepLink   bool // see protocol.KindMigrationAck
-	Migrating     bool // the caller was told of a migration that has not been aborted
-	Arrivals      int  // number of descendants whose uncommitted copies are on this node
-	SignalsQueued bool // rexecd holds signals that exceed RLIMIT_SIGPENDING
+	CanKeepLink   bool  // see protocol.KindMigrationAck
+	Migrating     bool  // the caller was told of a migration that has not been aborted
+	Abortable     bool  // with Migrating: the commit has not begun
+	Attempt       uint8 // the number of the last migration that the caller was told of
+	Arrivals      int   // number of descendants whose uncommitted copies are on this node
+	SignalsQueued bool  // rexecd holds signals that exceed RLIMIT_SIGPENDING
 
 	failed    bool                // KindError was sent
 	readsSent [outputCount]uint64 // for each output, the number of the last read that was sent
@@ -68,7 +70,7 @@ func (s *State) Obstacle() string {
 	switch {
 	case s.failed:
 		return "its caller was told that it has failed"
-	case s.Migrating || s.Arrivals > 0:
+	case s.Migrating && !s.Abortable || s.Arrivals > 0:
 		return "it or a descendant was migrating"
 	case s.SignalsQueued || s.frameSize < 0:
 		return "a real-time signal or terminal input was being delivered"
