@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net/netip"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/vishvananda/netlink"
@@ -39,6 +40,14 @@ func TestMachine(t *testing.T) {
 		t.Helper()
 		testkit.Eventually(t, what, func() bool { s, _ := d.State(); return is(s) })
 	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			state, _ := os.ReadFile("/proc/drbd")
+			messages := make([]byte, 8<<10)
+			n, _ := syscall.Klogctl(3, messages) // SYSLOG_ACTION_READ_ALL
+			t.Logf("%s\n%s", state, messages[:max(n, 0)])
+		}
+	})
 	join := func() {
 		t.Helper()
 		must(a.Connect(at(a), at(b), "secret"))
