@@ -237,7 +237,8 @@ func sharedRolesDie(c *harness.Cluster) {
 	// Damage to the state that PID 1 stores for one segment affects only that segment.
 	other := segment(c, 1, 8192)
 	const last = "/proc/$(pgrep -xf 'ssi iod')/fd"
-	notes := "ls -l " + last + " | awk '/memfd:ssi-mapping/ { print $9 }'"
+	// ls reports an error for each unrelated descriptor that iod closes meanwhile.
+	notes := "ls -l " + last + " 2>/dev/null | awk '/memfd:ssi-mapping/ { print $9 }'"
 	before := strings.Fields(c.Must(1, "sh", "-c", notes))
 	damaged := holds(c, 1, "damaged", other, "attach put 0 1", "get 0 get 4096")
 	guest := holds(c, 3, "guest2", other, "attach put 4096 1", "")
