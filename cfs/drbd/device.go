@@ -174,6 +174,23 @@ func (d Device) disconnect(ctx context.Context) error {
 	return setup(ctx, args)
 }
 
+// ResendState sends the device's state to its peer again, by pausing and resuming resyncs. If it is interrupted, the
+// state has ResyncPaused until the next call.
+//
+// The source of a resync finishes only when it receives the target's final state. It discards that message if it has
+// not yet processed the last acknowledgement, which uses another socket (receive_state in
+// drivers/block/drbd/drbd_receiver.c), and then remains SyncSource.
+func (d Device) ResendState(ctx context.Context) error {
+	s, err := d.State()
+	if err == nil && !s.ResyncPaused {
+		err = setup(ctx, []string{"pause-sync", d.minor()})
+	}
+	if err != nil {
+		return err
+	}
+	return setup(ctx, []string{"resume-sync", d.minor()})
+}
+
 // Promote makes it the primary, if its peer agrees.
 func (d Device) Promote(ctx context.Context) error { return setup(ctx, []string{"primary", d.minor()}) }
 

@@ -52,8 +52,10 @@ func TestMachine(t *testing.T) {
 		t.Helper()
 		must(a.Connect(at(a), at(b), "secret"))
 		must(b.Connect(at(b), at(a), "secret"))
-		await(a, "the legs are in sync", State.InSync)
-		await(b, "both know that", State.InSync)
+		await(b, "the target is in sync", State.InSync)
+		await(a, "the source has all acknowledgements", func(s State) bool { return s.OutOfSync == 0 })
+		must(b.ResendState(ctx))
+		await(a, "the source is in sync", State.InSync)
 	}
 	write := func(d Device, text string) error {
 		f, err := os.OpenFile(d.Path(), os.O_WRONLY|os.O_SYNC, 0)
@@ -88,6 +90,10 @@ func TestMachine(t *testing.T) {
 	must(a.Disconnect(ctx))
 	must(b.Disconnect(ctx))
 	join()
+	must(setup(ctx, []string{"pause-sync", b.minor()}))
+	await(b, "an interrupted ResendState is visible", func(s State) bool { return s.ResyncPaused })
+	must(b.ResendState(ctx))
+	await(b, "the next call completes it", func(s State) bool { return !s.ResyncPaused })
 
 	written := suspend(a)
 	must(a.Resume(ctx))

@@ -25,6 +25,7 @@ type State struct {
 	Primary, PeerPrimary bool
 	Disk, PeerDisk       string
 	Suspended            bool
+	ResyncPaused         bool  // by this side, and the peer is connected
 	OutOfSync            int64 // bytes
 }
 
@@ -68,6 +69,8 @@ func parseStates(text string) map[Device]State {
 		}
 		s := State{Connection: words[0], Primary: strings.HasPrefix(words[1], "ro:Primary"),
 			PeerPrimary: strings.HasSuffix(words[1], "/Primary"), Suspended: words[len(words)-1][0] == 's'}
+		s.ResyncPaused = strings.Contains(words[len(words)-1], "u") &&
+			(s.Connection == Connected || strings.HasPrefix(s.Connection, "PausedSync"))
 		s.Disk, s.PeerDisk, _ = strings.Cut(strings.TrimPrefix(words[2], "ds:"), "/")
 		_, behind, _ := strings.Cut(lines[i+1], " oos:")
 		kib, _ := strconv.ParseInt(behind, 10, 54) // it is only shown

@@ -17,6 +17,8 @@ const (
 	againTime = 10 * time.Second
 	// progressTime is that between two writes of how far a resync has come.
 	progressTime = 2 * time.Second
+	// resendDelay is how long the target of a finished resync waits for the primary to record the end.
+	resendDelay = 2 * time.Second
 )
 
 // Record is what the registry has of a mirror at one moment; the zero value if there is none.
@@ -51,6 +53,7 @@ type Machine interface {
 	Up(ctx context.Context, disk string, size int64, trusted bool) error
 	Down(ctx context.Context) error
 	Disconnect(ctx context.Context) error
+	ResendState(ctx context.Context) error
 	Promote(ctx context.Context) error
 	PromoteAlone(ctx context.Context) error
 	Demote(ctx context.Context) error
@@ -71,6 +74,7 @@ type Leg struct {
 	refusal  error // why it waits
 	until    time.Time
 	told     time.Time // of the progress
+	resendAt time.Time // see confirmResync; zero unless the leg is in sync but recorded as outdated
 }
 
 // New makes one.
@@ -114,6 +118,9 @@ func (l *Leg) Step(ctx context.Context) error {
 		return err
 	}
 	r, s := &l.record, l.state
+	if !s.InSync() || r.Outdated != l.self {
+		l.resendAt = time.Time{}
+	}
 	switch {
 	case s.IsUp() && (l.own == nil || l.own.ID == 0): // it was replaced
 		return l.down(ctx)
@@ -129,6 +136,10 @@ func (l *Leg) Step(ctx context.Context) error {
 		return l.down(ctx)
 	case s.Connection != drbd.StandAlone && !l.m.Alive(l.peer.Node):
 		return l.disconnect(ctx)
+	case s.ResyncPaused:
+		return l.m.ResendState(ctx)
+	case r.Outdated == l.self && s.InSync():
+		return l.confirmResync(ctx)
 	case r.Outdated == l.self:
 		return l.follow(ctx)
 	case !r.Served && !s.Primary && (r.Primary == l.self || !l.peerServes()): // for mkfs and mount
@@ -152,6 +163,18 @@ func (l *Leg) detached(ctx context.Context) error {
 		return why
 	}
 	return errors.Join(why, l.down(ctx))
+}
+
+// confirmResync is the step of an outdated leg whose resync has finished. The primary's kernel can miss that.
+func (l *Leg) confirmResync(ctx context.Context) error {
+	now, due := l.m.Now(), l.resendAt
+	if now.Before(due) {
+		return nil
+	}
+	if l.resendAt = now.Add(resendDelay); due.IsZero() {
+		return nil
+	}
+	return l.m.ResendState(ctx)
 }
 
 // follow is the step of an outdated leg. It connects as it comes up, when its disk was just examined.

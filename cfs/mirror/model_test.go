@@ -26,6 +26,9 @@ type node struct {
 	seen        int // of the log
 	acting, off bool
 
+	missedEnd bool // it still reports a resync that has ended; see drbd.Device.ResendState
+	paused    bool // it has paused resyncs
+
 	drbd  drbd.State
 	disk  drbd.Disk
 	write int // the last that the disk has
@@ -74,6 +77,9 @@ func (n *node) state() drbd.State {
 		return drbd.State{}
 	} else if n.joined() {
 		s.PeerDisk, s.PeerPrimary = n.other.drbd.Disk, n.other.drbd.Primary
+		if s.ResyncPaused = n.paused; n.missedEnd && s.InSync() {
+			s.Connection, s.PeerDisk = drbd.SyncSource, inconsistent
+		}
 	}
 	return s
 }
@@ -105,7 +111,7 @@ func (n *node) Down(context.Context) error { return n.do(n.reset) }
 
 func (n *node) reset() {
 	n.part()
-	n.drbd = drbd.State{}
+	n.drbd, n.paused = drbd.State{}, false
 }
 
 func (n *node) Connect(context.Context, id.Node) error {
@@ -114,6 +120,13 @@ func (n *node) Connect(context.Context, id.Node) error {
 
 func (n *node) Disconnect(context.Context) error {
 	return n.do(func() { n.part(); n.drbd.Connection = drbd.StandAlone })
+}
+
+func (n *node) ResendState(context.Context) error {
+	if err := n.do(func() { n.paused, n.other.missedEnd = true, false }); err != nil {
+		return err
+	}
+	return n.do(func() { n.paused = false })
 }
 
 func (n *node) Depose(context.Context, string) error {
@@ -157,7 +170,7 @@ func (n *node) part() {
 		return
 	}
 	for _, o := range []*node{n, n.other} {
-		o.drbd.Connection = waiting
+		o.drbd.Connection, o.missedEnd = waiting, false
 		o.drbd.Suspended = o.drbd.Primary && o.other.drbd.Disk != inconsistent
 	}
 }
@@ -167,10 +180,11 @@ func (n *node) meet() {
 	o := n.other
 	same := n.disk.Generations[0] == o.disk.Generations[0]
 	switch {
-	case n.drbd.Connection == drbd.SyncSource:
+	case n.drbd.Connection == drbd.SyncSource && !n.paused && !o.paused:
 		n.disk.Generations = [4]uint64{n.disk.Generations[0], 0, n.disk.Generations[1]}
 		o.disk.Generations, o.disk.Consistent, o.write = n.disk.Generations, true, n.write
 		n.drbd.Connection, o.drbd.Connection, o.drbd.Disk = drbd.Connected, drbd.Connected, drbd.UpToDate
+		n.missedEnd = n.chance(10)
 	case n.drbd.Connection != waiting || o.drbd.Connection != waiting:
 	case n.drbd.Disk != drbd.UpToDate || o.drbd.Detached() || o.drbd.Primary || o.disk.Diverged():
 	case same && n.drbd.Suspended && o.drbd.Disk == consistent: // "can not thaw IO with an only Consistent peer"
