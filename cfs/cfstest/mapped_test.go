@@ -103,13 +103,9 @@ func TestLostStores(t *testing.T) {
 			if !errors.Is(err, unix.EFAULT) {
 				t.Fatalf("the survivor reads %q (%v), want SIGBUS", got, err)
 			}
-			for call, err := range map[string]error{
-				"read": errorOf(f.ReadAt([]byte{0}, 0)), "write": writeAt(f, 0, "x"), "truncate": f.Truncate(0),
-				"flock": unix.Flock(int(f.Fd()), unix.LOCK_EX), "open": errorOf(os.ReadFile(s.Dir(3) + "/f")),
-			} {
-				if !errors.Is(err, unix.EIO) {
-					t.Errorf("%s: %v, want EIO", call, err)
-				}
+			wantDamaged(t, f)
+			if _, err := os.ReadFile(s.Dir(3) + "/f"); !errors.Is(err, unix.EIO) {
+				t.Errorf("open: %v, want EIO", err)
 			}
 			testkit.Must(t, errors.Join(isAs(s.Dir(3)+"/f", 2*page, true), unix.Munmap(s.mappings[1]), f.Close()))
 			wantAt(t, s.Dir(2)+"/f", 0, "new")
@@ -117,6 +113,73 @@ func TestLostStores(t *testing.T) {
 			s.Do(PowerCut(Server), Run(Server), Evict(1))
 			wantAt(t, s.Dir(2)+"/f", 0, "new")
 		})
+	}
+}
+
+// An idle open file keeps a damaged file from other programs only if it maps or locks it. It never works again.
+func TestIdleOpenOfDamagedFile(t *testing.T) {
+	for _, use := range []string{"read", "lock", "map"} {
+		t.Run(use, func(t *testing.T) {
+			c := Start(t, Options{Nodes: 3, FS: "ext4", Checkpoints: time.Hour})
+			testkit.WriteFile(t, c.Dir(1)+"/f", make([]byte, page), 0o644)
+			idle := openFile(t, c.Dir(2)+"/f", os.O_RDWR)
+			switch use {
+			case "read":
+				testkit.Must(t, errorOf(idle.ReadAt([]byte{0}, 0)))
+			case "lock":
+				testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_SH))
+			case "map":
+				testkit.Must(t, errorOf(loadMapped(mapFile(t, idle, page, readWrite), 3)))
+			}
+			copy(mapFile(t, openFile(t, c.Dir(1)+"/f", os.O_RDWR), page, readWrite), "new")
+			// A new server cannot know whether the node was clean, so the damage does not depend on timing.
+			c.Do(PowerCut(1), Kill(Server), Run(Server), Evict(1), Kill(2), Run(2))
+			for _, node := range []int{3, 2} {
+				_, err := os.ReadFile(c.Dir(node) + "/f")
+				if use == "read" && err != nil || use != "read" && !errors.Is(err, unix.EIO) {
+					t.Errorf("a new open on node %d: %v", node, err)
+				}
+			}
+			c.Do(Kill(2), Run(2))
+			wantDamaged(t, idle)
+		})
+	}
+}
+
+// The call that ends the damage still fails if it uses an older open file.
+func TestFirstUseOfDamagedFile(t *testing.T) {
+	c := Start(t, Options{Nodes: 2, FS: "ext4", Checkpoints: time.Hour})
+	files := map[string]*os.File{}
+	for name := range damagedCalls() {
+		testkit.WriteFile(t, c.Dir(1)+"/"+name, make([]byte, page), 0o644)
+		files[name] = openFile(t, c.Dir(2)+"/"+name, os.O_RDWR)
+		copy(mapFile(t, openFile(t, c.Dir(1)+"/"+name, os.O_RDWR), page, readWrite), "new")
+	}
+	c.Do(PowerCut(1), Kill(Server), Run(Server), Evict(1))
+	for name, call := range damagedCalls() {
+		if err := call(files[name]); !errors.Is(err, unix.EIO) {
+			t.Errorf("%s: %v, want EIO", name, err)
+		}
+	}
+}
+
+// damagedCalls returns the calls that fail on an open file that is damaged.
+func damagedCalls() map[string]func(*os.File) error {
+	return map[string]func(*os.File) error{
+		"read":      func(f *os.File) error { return errorOf(f.ReadAt([]byte{0}, 0)) },
+		"write":     func(f *os.File) error { return writeAt(f, 0, "x") },
+		"truncate":  func(f *os.File) error { return f.Truncate(0) },
+		"fallocate": func(f *os.File) error { return unix.Fallocate(int(f.Fd()), 0, 0, 1) },
+		"flock":     func(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) },
+	}
+}
+
+func wantDamaged(t *testing.T, f *os.File) {
+	t.Helper()
+	for name, call := range damagedCalls() {
+		if err := call(f); !errors.Is(err, unix.EIO) {
+			t.Errorf("%s: %v, want EIO", name, err)
+		}
 	}
 }
 

@@ -165,7 +165,8 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 		e = unix.EPERM
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
-		e = cmp.Or(q.checkNotBusy(n, token.Write, rpc.Executing), q.checkDamage(n), q.awaitResize(n))
+		e = cmp.Or(q.checkNotBusy(n, token.Write, rpc.Executing), q.checkDamage(n), q.checkOpenFile(in.Handle),
+			q.awaitResize(n))
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
 		e = q.shrinkWB(n, in.Size)

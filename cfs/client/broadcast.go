@@ -8,9 +8,12 @@ import (
 // handleBroadcast handles an event for which another node waits, and acknowledges it. That node may have pinned the
 // token of the file, so no handler may need it.
 func (c *Client) handleBroadcast(event rpc.Request, attr rpc.Attr) {
-	conn := c.conn
+	conn, ack := c.conn, &rpc.Request{Op: rpc.Acknowledge, Offset: event.Tag}
+	// RevokeOpens must take effect before the next reply, which may admit a new open.
+	if n := c.handles[event.File]; event.Op == rpc.RevokeOpens && n != nil && !c.revokeOpens(n) {
+		ack.Length = 1
+	}
 	c.goLocked(func() {
-		ack := &rpc.Request{Op: rpc.Acknowledge, Offset: event.Tag}
 		switch n := c.handles[event.File]; {
 		case event.Op == rpc.FindOwner:
 			c.unlocked(func() {

@@ -11,9 +11,9 @@ import (
 	"ssi/internal/fuse"
 )
 
-// checkOpenFile returns EIO for an open file whose locks were lost.
+// checkOpenFile returns EIO for an open file that was revoked.
 func (q *request) checkOpenFile(handle uint64) unix.Errno {
-	if o := q.opens[handle]; o != nil && o.locksLost {
+	if o := q.opens[handle]; o != nil && o.revoked {
 		return unix.EIO
 	}
 	return 0
@@ -29,7 +29,7 @@ func (q *request) read(n *inode) unix.Errno {
 		e = unix.EIO
 	}
 	if e == 0 {
-		e = q.holdForRead(n, pages)
+		e = cmp.Or(q.holdForRead(n, pages), q.checkOpenFile(in.Handle)) // it may be revoked meanwhile
 	}
 	if e != 0 {
 		return e
@@ -63,6 +63,9 @@ func (q *request) read(n *inode) unix.Errno {
 
 // holdForRead holds a file for a read, and prepares the kernel for the pages that it has locked for it, if any.
 func (q *request) holdForRead(n *inode, pages span) unix.Errno {
+	if pages.to > 0 {
+		q.setPaged(n, n.mappers > 0)
+	}
 	e := q.pin(n, token.Read, pages)
 	if e == 0 {
 		e = q.refresh(n)

@@ -50,7 +50,7 @@ func (c *Client) resumeSharing() {
 		return
 	}
 	for tag, call := range c.calls { // the server is of an older release now, and would drop the connection
-		if op := call.request.Op; op >= rpc.Grown && op <= rpc.Locate {
+		if op := call.request.Op; op >= rpc.Grown && op <= rpc.RevokeOpens {
 			delete(c.calls, tag)
 			call.onReply(&rpc.Reply{})
 		}

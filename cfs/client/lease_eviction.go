@@ -133,7 +133,7 @@ func (c *Client) handleEviction() {
 	c.status.Evictions++
 	for _, o := range c.opens {
 		if len(c.locks.Locks(o.inode.handle)) > 0 {
-			o.locksLost = true // as in NFS, the program must not continue as if it held the locks
+			o.revoked = true // as in NFS, the program must not continue as if it held the locks
 			c.saveOpen(o)
 			if wb := o.inode.wb; wb != nil {
 				wb.locksLost = true

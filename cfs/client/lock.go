@@ -38,7 +38,7 @@ func (q *request) lock(n *inode) unix.Errno {
 	if l.Flock && n.wb != nil { // see transferLocks
 		l.Owner = o.handle
 	}
-	if o.locksLost && l.Type != lock.Unlock {
+	if o.revoked && l.Type != lock.Unlock {
 		return unix.EIO
 	}
 	if q.Op == fuse.Getlk && l.Type == lock.Unlock {

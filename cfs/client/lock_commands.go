@@ -78,7 +78,7 @@ func (c *Client) signalCommands(sig unix.Signal) {
 // would be mistaken for these. It releases Client.mu meanwhile.
 func (c *Client) killCommands() {
 	c.pruneCommands()
-	lost := slices.DeleteFunc(slices.Collect(maps.Keys(c.commands)), func(o *openFile) bool { return !o.locksLost })
+	lost := slices.DeleteFunc(slices.Collect(maps.Keys(c.commands)), func(o *openFile) bool { return !o.revoked })
 	if len(lost) == 0 {
 		return
 	}

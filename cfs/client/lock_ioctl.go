@@ -20,7 +20,7 @@ func (q *request) ioctl(n *inode) unix.Errno {
 		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias}, in.Command) {
 		return unix.ENOTTY
 	}
-	if o.locksLost {
+	if o.revoked {
 		return unix.EIO
 	}
 	if in.Command == sys.CFSSupervise {

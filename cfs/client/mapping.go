@@ -30,6 +30,7 @@ type mappingState struct {
 	markedBytes uint64 // read into the page cache since it was last clean
 	recorded    bool   // the server has a record for it on the disk
 	cleanDue    bool   // cleanLater runs
+	paged       bool   // the kernel has asked for pages that could be mapped writable since the file was opened
 	stored      bool   // the kernel has written pages back since the file was opened
 	damaged     bool   // stores of this node were lost; ends with the last close
 
@@ -39,11 +40,19 @@ type mappingState struct {
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
 func (q *request) beforeWritablePages(n *inode, size uint64) unix.Errno {
 	n.markedBytes += size
+	q.setPaged(n, true)
 	if n.markedDirty || n.others&rpc.Open == 0 || n.token != token.Write || !q.features.Has(rpc.Sharing) {
 		return 0
 	}
 	_, e := q.call(n.markRequest(), func(*rpc.Reply) { q.noteMarked(n) })
 	return e
+}
+
+func (c *Client) setPaged(n *inode, paged bool) {
+	if n.paged != paged {
+		n.paged = paged
+		c.saveInode(n)
+	}
 }
 
 func (n *inode) markRequest() *rpc.Request {
@@ -118,6 +127,7 @@ func (c *Client) endMapping(n *inode) {
 			c.sendBatched(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
 		}
 		n.markedDirty, n.recorded, n.stored = false, false, false
+		c.setPaged(n, false)
 	}
 	if n.opens == 0 && n.damaged {
 		n.damaged = false
@@ -133,12 +143,39 @@ func (c *Client) markDamaged(n *inode) {
 	}
 }
 
-// checkDamage returns EIO for a held file that has lost stores and is still open somewhere.
+// revokeOpens makes the open files of a damaged file fail until they are closed, so that new opens need not wait for
+// them. It reports whether it could. The kernel would serve a mapping or a read-only file from the pages of a new
+// open, and a lock tells other programs that the file needs no recovery.
+func (c *Client) revokeOpens(n *inode) bool {
+	if n.opens == 0 {
+		return true
+	}
+	if n.paged || n.backing != 0 || n.opens > n.writers || len(c.locks.Locks(n.handle)) > 0 {
+		return false
+	}
+	for o := range n.lockers {
+		if len(o.locking) > 0 {
+			return false
+		}
+	}
+	for _, o := range c.opens {
+		if o.inode == n && !o.revoked {
+			o.revoked = true
+			c.saveOpen(o)
+		}
+	}
+	return true
+}
+
+// checkDamage returns EIO for a held file that has lost stores, unless all its open files can be revoked.
 func (q *request) checkDamage(n *inode) (e unix.Errno) {
 	if n.damaged {
 		return unix.EIO
 	}
-	if n.traits&rpc.Damaged != 0 {
+	if n.traits&rpc.Damaged == 0 {
+		return 0
+	}
+	if _, e = q.call(&rpc.Request{Op: rpc.RevokeOpens, File: n.handle}, nil); e == 0 {
 		_, e = q.call(&rpc.Request{Op: rpc.Reopen, File: n.handle}, func(*rpc.Reply) { n.traits &^= rpc.Damaged })
 	}
 	return e

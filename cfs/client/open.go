@@ -21,14 +21,14 @@ const (
 
 // openFile is an open file description.
 type openFile struct {
-	handle    uint64
-	inode     *inode
-	flags     uint32
-	reported  errorCursor
-	locksLost bool        // an eviction has dropped its locks
-	leased    bool        // see limitOpenFiles
-	owners    []lockOwner // owners that have taken locks through this file
-	wbHandle  uint64      // handle of the matching open file in the write-back mount, if any
+	handle   uint64
+	inode    *inode
+	flags    uint32
+	reported errorCursor
+	revoked  bool        // it fails until it is closed: an eviction has dropped its locks, or see revokeOpens
+	leased   bool        // see limitOpenFiles
+	owners   []lockOwner // owners that have taken locks through this file
+	wbHandle uint64      // handle of the matching open file in the write-back mount, if any
 
 	// locking lists the owners that are waiting for a lock. unlocking lists those that are releasing all their locks
 	// and have requested none since.

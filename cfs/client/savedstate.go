@@ -44,7 +44,15 @@ const (
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
 
-const savedLinkable, savedOwnerChanged, savedSizeSynced, savedBound, savedDamaged = 1, 2, 4, 8, 16
+// The flags of a saved inode.
+const (
+	savedLinkable = 1 << iota
+	savedOwnerChanged
+	savedSizeSynced
+	savedBound
+	savedDamaged
+	savedUnpaged // inverted, because e6d5524d does not save it
+)
 
 type savedSession struct {
 	Session, Boot uint64
@@ -176,7 +184,7 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 		n.linkable, n.ownerChanged, n.bound = bits&savedLinkable != 0, bits&savedOwnerChanged != 0,
 			bits&savedBound != 0
 		n.kernelAttr, n.hasPages = n.token != token.None, n.token != token.None
-		n.padded, n.damaged = n.hasPages, bits&savedDamaged != 0
+		n.padded, n.damaged, n.paged = n.hasPages, bits&savedDamaged != 0, bits&savedUnpaged == 0
 		if n.dir != nil {
 			n.dir.listed = true
 		}
@@ -199,12 +207,12 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 		wire.Decode(e[1][:size], &saved)
 		if c.inodes[saved.Node] != nil {
 			o := c.addOpen(c.inodes[saved.Node], number(e[0]), saved.Flags)
-			o.locksLost, o.owners = saved.Broken, make([]lockOwner, len(e[1][size:])/binary.Size(lockOwner{}))
+			o.revoked, o.owners = saved.Broken, make([]lockOwner, len(e[1][size:])/binary.Size(lockOwner{}))
 			wire.Decode(e[1][size:], o.owners)
 			if len(o.owners) > 0 {
 				o.inode.addLocker(o)
 			}
-			if wb := o.inode.wb; wb != nil && o.locksLost {
+			if wb := o.inode.wb; wb != nil && o.revoked {
 				wb.locksLost = true
 			}
 			o.inode.inCall = o.inode.writers > 0 && o.inode.token == token.Write && o.inode.wb == nil
@@ -262,6 +270,9 @@ func (c *Client) saveInode(n *inode) {
 	if n.damaged {
 		value[1] |= savedDamaged
 	}
+	if !n.paged {
+		value[1] |= savedUnpaged
+	}
 	if n.bound {
 		value[1] |= savedBound
 	}
@@ -284,7 +295,7 @@ func (c *Client) saveOpen(o *openFile) {
 	c.saveCursor(o)
 	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.inode.id), o.flags)
 	value = append(value, 0)
-	if o.locksLost {
+	if o.revoked {
 		value[12] = 1
 	}
 	if len(o.owners) > 0 {

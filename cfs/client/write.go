@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -152,7 +153,7 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 // prepareWrite holds a file for a write(2), with room in the log, and returns the offset to write at.
 func (q *request) prepareWrite(n *inode, in *fuse.IO) (offset uint64, e unix.Errno) {
 	if e = q.checkOpenFile(in.Handle); e == 0 {
-		e = q.holdData(n, token.Write)
+		e = cmp.Or(q.holdData(n, token.Write), q.checkOpenFile(in.Handle)) // it may be revoked meanwhile
 	}
 	if e == 0 && q.onWBMount() { // the kernel caches what it writes through
 		if n.hasPages = true; n.mappers > 0 {

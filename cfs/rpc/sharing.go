@@ -6,8 +6,8 @@ const Sharing Features = 1 << 4
 
 // The operations of Sharing, each with its fields, and after the colon with those of its answer.
 //
-// Grown, Reowned and FindOwner are broadcasts. The server forwards each as the only event of a News, with a new Tag
-// and an entry for File, and answers when all recipients have acknowledged it.
+// Grown, Reowned, FindOwner and RevokeOpens are broadcasts. The server forwards each as the only event of a News, with
+// a new Tag and an entry for File, and answers when all recipients have acknowledged it.
 const (
 	// Grown (File: an entry) gives the size of a file to the other nodes that have it open.
 	Grown Op = iota + 64
@@ -22,10 +22,13 @@ const (
 	MarkDirty
 	// MarkClean (File) ends MarkDirty: all stores have been sent. It has no answer.
 	MarkClean
-	// Reopen (File) clears Damaged. It fails with EIO while any node has the file open.
+	// Reopen (File) clears Damaged. It fails with EIO while the file has an open that is not revoked.
 	Reopen
 	// Locate (File: entries) returns the path of a directory, one entry for each name below the root.
 	Locate
+	// RevokeOpens (File) asks all nodes that have a Damaged file open, including the sender, to fail those opens
+	// permanently. A node answers yes if it cannot. If none does, the damage ends.
+	RevokeOpens
 )
 
 // The traits of Sharing.

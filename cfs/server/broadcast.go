@@ -35,7 +35,7 @@ func (s *Server) broadcast(l *link, r *rpc.Request, use rpc.Use) {
 	b := &broadcast{link: l, request: rpc.Request{Op: r.Op, Tag: r.Tag, File: r.File, Offset: r.Offset},
 		file: rpc.Entry{File: r.File, Attr: entry.Attr}, unacknowledged: map[*session]*link{}}
 	for _, c := range s.sessions {
-		if c != l.session && c.uses[r.File]&use == use {
+		if (c != l.session || r.Op == rpc.RevokeOpens) && c.uses[r.File]&use == use {
 			b.unacknowledged[c] = nil
 		}
 	}
@@ -79,6 +79,9 @@ func (s *Server) advanceBroadcast(tag uint64) {
 		entry := rpc.Entry{File: event.File, Others: s.uses(event.File, b.link.session)}
 		s.answer(b.link, &b.request, &rpc.Reply{Entries: []rpc.Entry{entry}, Count: b.positive}, nil)
 		b.link.FlushSoon()
+		if event.Op == rpc.RevokeOpens && b.positive == 0 {
+			s.endDamage(event.File)
+		}
 	}
 }
 

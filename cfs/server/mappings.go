@@ -11,7 +11,7 @@ import (
 )
 
 // mappings records which sessions may store into a mapping of a file that other nodes have open. If such a session
-// ends with stores that the server lacks, the file is rpc.Damaged until no node has it open.
+// ends with stores that the server lacks, the file is rpc.Damaged until its opens are closed or revoked.
 //
 // Each record is also an empty file, because the server may die together with the node.
 type mappings struct {
@@ -154,12 +154,34 @@ func (s *Server) loseMappings(c *session) {
 
 // clearDamage ends the damage of a file unless a node has it open, and reports whether it is usable.
 func (s *Server) clearDamage(h rpc.Handle) bool {
+	if s.mappings.damaged(h) && s.uses(h, nil)&rpc.Open == 0 {
+		s.endDamage(h)
+	}
+	return !s.mappings.damaged(h)
+}
+
+// endDamage makes a file usable. It completes the pending RevokeOpens requests, whose events would now hit new opens.
+func (s *Server) endDamage(h rpc.Handle) {
 	for session, record := range s.mappings.files[h] {
-		if record.lost && s.uses(h, nil)&rpc.Open == 0 {
+		if record.lost {
 			s.mappings.remove(h, session)
 		}
 	}
-	return !s.mappings.damaged(h)
+	for tag, b := range s.broadcasts.pending {
+		if b.request.Op == rpc.RevokeOpens && b.request.File == h {
+			clear(b.unacknowledged)
+			s.advanceBroadcast(tag)
+		}
+	}
+}
+
+// revokeOpens handles RevokeOpens.
+func (s *Server) revokeOpens(l *link, r *rpc.Request) {
+	if s.clearDamage(r.File) {
+		s.answer(l, r, &rpc.Reply{}, nil)
+	} else {
+		s.broadcast(l, r, rpc.Open)
+	}
 }
 
 // reopen answers Reopen.

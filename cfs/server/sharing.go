@@ -23,6 +23,8 @@ func (s *Server) serveSharing(l *link, r *rpc.Request) bool {
 		s.markDirty(l, r)
 	case rpc.MarkClean:
 		s.markClean(l, r.File)
+	case rpc.RevokeOpens:
+		s.revokeOpens(l, r)
 	case rpc.Reopen:
 		s.reopen(l, r)
 	case rpc.Locate:
