@@ -35,9 +35,6 @@ const (
 	resultAt                         = 64
 )
 
-// IdleCall is the address of the instruction SYSCALL in Idle.
-const IdleCall = 0x10000000 + 64 + 2*56 + 5
-
 // Order is one system call of a hollow process.
 type Order struct {
 	Nr    uintptr

@@ -5,8 +5,6 @@ import (
 	"debug/elf"
 	"encoding/binary"
 	"unsafe"
-
-	"golang.org/x/sys/unix"
 )
 
 // hollow is never called here: its bytes are copied.
@@ -25,9 +23,6 @@ func Hollow() []byte {
 	text := unsafe.Slice((*byte)(*(*unsafe.Pointer)(unsafe.Pointer(&at))), most)
 	return executable(text[:bytes.Index(text, []byte(hollowEnd))])
 }
-
-// Idle is the executable file of a process that does nothing but pause(2).
-func Idle() []byte { return executable([]byte{0xb8, unix.SYS_PAUSE, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7}) }
 
 // executable is a file of instructions: elf(5), static, one segment that can be read and executed.
 func executable(text []byte) []byte {

@@ -175,3 +175,18 @@ func TestRexecdKilledFreesPort(t *testing.T) {
 	c.KillDaemon(1, "rexecd")
 	c.Script(1, "timeout 60 sh -c 'while ss -Hlntu | grep -q :7002; do sleep 0.1; done'") // before any expiry
 }
+
+// TestSignalsWhileRexecdIsDown: signals that are sent on the home node wait for the next rexecd.
+func TestSignalsWhileRexecdIsDown(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.StartJob(1, "job", `onnode 2 sh -c 'trap "echo hup" HUP; trap "echo term; exit 3" TERM; echo started
+while :; do sleep 0.1; done' & echo $! >/run/pid; wait $! || echo $?`)
+	c.WaitOutput(1, "cat /run/job", "started")
+	c.StopDaemon(1, "rexecd")
+	c.WaitConsoleOutput(1, "ps -Lo state= -p $(pgrep -P 1 -xf 'ssi rexecd') | grep -qv T || echo stopped", "stopped")
+	// The console's signals go to the surrogate, like those from a terminal or a service.
+	c.Must(1, "sh", "-c", "kill -HUP $(cat /run/pid); kill -TERM $(cat /run/pid)")
+	c.KillDaemon(1, "rexecd")
+	c.ExpectEqual("job", c.WaitJob(1, "job"), "started\nhup\nterm\n3")
+}

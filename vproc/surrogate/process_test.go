@@ -87,8 +87,13 @@ func play(t *testing.T, role string, args ...string) (cmd *exec.Cmd, next func()
 // begin makes a surrogate. sees fails unless that is the next status that its parent gets.
 func begin(t *testing.T) (pid int, sees func(unix.WaitStatus)) {
 	t.Helper()
+	return beginProgram(t, sys.Idle())
+}
+
+func beginProgram(t *testing.T, program []byte) (pid int, sees func(unix.WaitStatus)) {
+	t.Helper()
 	testkit.NeedRoot(t, "it traces a process that is not its child")
-	_, next := play(t, "parent", testkit.WriteFile(t, filepath.Join(t.TempDir(), Name), sys.Idle(), 0o711))
+	_, next := play(t, "parent", testkit.WriteFile(t, filepath.Join(t.TempDir(), Name), program, 0o711))
 	return next(), func(want unix.WaitStatus) {
 		t.Helper()
 		if got := next(); got != int(want) {
@@ -207,10 +212,7 @@ func TestOutlivesItsTracer(t *testing.T) {
 			t.Fatal("it is not held")
 		}
 		_, _ = tracer.Process.Kill(), tracer.Wait()
-		testkit.Eventually(t, "it is in state "+string(state), func() bool {
-			own, _ := proc.RelativesOf(int32(pid))
-			return own.State == state
-		})
+		awaitState(t, pid, state)
 		p := hold(t, pid)
 		if stopped {
 			sees(unix.WaitStatus(unix.SIGSTOP)<<8 | 0x7f)
@@ -222,6 +224,76 @@ func TestOutlivesItsTracer(t *testing.T) {
 		p.Exit(3 << 8)
 		sees(3 << 8)
 	}
+}
+
+// Signals that arrive while a surrogate has no tracer reach the next one, in order and with their data.
+func TestSignalsWaitForTheNextTracer(t *testing.T) {
+	pid, sees := begin(t)
+	for _, sig := range []unix.Signal{realTime, unix.SIGTERM, unix.SIGTSTP, unix.SIGWINCH, unix.SIGSEGV, 64} {
+		loseTracer(t, pid)
+		var queued [][]byte
+		testkit.Must(t, unix.Kill(pid, sig))
+		awaitState(t, pid, 'S')
+		for i := range 3 {
+			queued = append(queued, queue(t, pid, i))
+		}
+		p := hold(t, pid)
+		raw, err := p.Next(nil)
+		testkit.Must(t, err)
+		if info := sys.DecodeSiginfo(raw); info.Signal != sig || int(info.PID) != os.Getpid() {
+			t.Fatalf("after %v, the first signal is %+v", sig, info)
+		}
+		expect(t, p, queued...)
+		p.Release()
+	}
+	hold(t, pid).Exit(unix.WaitStatus(unix.SIGTERM))
+	sees(unix.WaitStatus(unix.SIGTERM))
+}
+
+// A tracer that attaches inside the signal handler gets that signal.
+func TestAttachInsideHandler(t *testing.T) {
+	program := sys.Idle()
+	copy(program[sys.IdleHandler%os.Getpagesize():], "\xeb\xfe") // an endless loop
+	pid, _ := beginProgram(t, program)
+	loseTracer(t, pid)
+	info := queue(t, pid, 1)
+	testkit.Eventually(t, "the handler runs", func() bool {
+		status, _ := proc.File(pid, "status")
+		return string(proc.Field(status, "SigBlk")) != "0000000000000000"
+	})
+	expect(t, hold(t, pid), info)
+}
+
+// loseTracer gives a surrogate a tracer, and kills that.
+func loseTracer(t *testing.T, pid int) {
+	t.Helper()
+	tracer, next := play(t, "tracer", strconv.Itoa(pid), "false")
+	next()
+	awaitState(t, pid, 'S')
+	_, _ = tracer.Process.Kill(), tracer.Wait()
+}
+
+// A tracer can use a surrogate that runs the program of e6d5524d, which ends after the pause(2) loop.
+func TestReleasedProgram(t *testing.T) {
+	program := sys.Idle()
+	clear(program[sys.IdleHandler%os.Getpagesize():])
+	pid, sees := beginProgram(t, program)
+	p := hold(t, pid)
+	awaitState(t, pid, 'S')
+	expect(t, p, queue(t, pid, 1))
+	p.Exit(0)
+	sees(0)
+}
+
+func awaitState(t *testing.T, pid int, state byte) {
+	t.Helper()
+	testkit.Eventually(t, "it is in state "+string(state), func() bool {
+		own, alive := proc.RelativesOf(int32(pid))
+		if !alive {
+			t.Fatal("the surrogate has died")
+		}
+		return own.State == state
+	})
 }
 
 func TestOnlySurrogatesAreHeld(t *testing.T) {

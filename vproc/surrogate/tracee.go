@@ -50,6 +50,7 @@ func attach(p *Process) (t *tracee, err error) {
 		_, _ = unix.PtraceDetach(p.PID), unix.Close(t.pidfd)
 		return nil, err
 	}
+	t.takeHandledSignal()
 	return t, nil
 }
 
@@ -101,7 +102,7 @@ func (t *tracee) run() {
 
 // sleep has it wait for signals. The interrupt has it tell whether it is stopped: see "Group-stop" in ptrace(2).
 func (t *tracee) sleep() {
-	if !t.over && cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0), t.thread().Interrupt()) == nil {
+	if !t.over && cmp.Or(t.aimAtSleep(), t.block(0), t.thread().Interrupt()) == nil {
 		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and wait tells
 	}
 }
