@@ -134,6 +134,7 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 		c.syncForeground(false)
 		defer c.term.Restore()
 	}
+	paused := c.restorePause()
 	if c.tty != nil {
 		g.Go(func() { c.tty.Watch(c.done) })
 	}
@@ -152,7 +153,11 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 		g.Wait()
 	}()
 	if c.hosted != nil && c.hosted.Migrated {
-		c.hosted.reportChildren(c.hosted.Children)
+		if report := func() { c.hosted.reportChildren(c.hosted.Children) }; paused {
+			g.Go(report)
+		} else {
+			report()
+		}
 	}
 	return c.loop(ctx, signals)
 }
@@ -213,7 +218,9 @@ func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 			if c.handleShutdown(&info) {
 				return ExitStatus{Signal: info.Signal}, nil
 			}
+			done := c.noteUnsent()
 			c.forwardSignal(&info)
+			done()
 		case <-c.cont:
 			c.continueCommand(0)
 		case <-moved:
@@ -363,7 +370,11 @@ func (c *caller) receive() {
 	}
 }
 
+// post passes an event from receive to the goroutine of run.
 func (c *caller) post(e event) {
+	if e.kind == protocol.KindError || e.kind == protocol.KindExit {
+		c.endPause() // that goroutine may be waiting to send
+	}
 	select {
 	case c.events <- e:
 	case <-c.done:

@@ -64,17 +64,18 @@ func (c *caller) link() link {
 func (c *caller) handleMigration(data []byte) bool {
 	var ev migrationEvent
 	f := &c.migration
-	c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
 	switch wire.Decode(data, &ev); {
 	case ev.Type == eventBegin && f.end == nil && c.opts.Surrogate:
+		c.saved.SetPaused(true, ev.Attempt)
 		f.end = make(chan func(), 1)
 		end := f.end
 		f.g.Go(func() { c.pause(ev.Attempt, end) }) // a sender may be blocked until this goroutine reads
-	case f.end == nil:
+	case f.end == nil || ev.Type == eventBegin: // the previous rexecd may have handled the frame
 	case ev.Type == eventAborted:
-		close(f.end)
-		f.end = nil
+		c.saved.SetPaused(false, 0)
+		c.endPause()
 	default:
+		c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
 		if ev.Type&eventKeepLink != 0 && c.hosted != nil {
 			c.hosted.forwardOldLink()
 		}
@@ -90,15 +91,53 @@ func (c *caller) handleMigration(data []byte) bool {
 // pause acknowledges eventBegin, and blocks all sending until the migration ends.
 func (c *caller) pause(try uint8, end <-chan func()) {
 	c.wmu.Lock()
-	defer c.wmu.Unlock()
 	input := byte(stdio.InputLost)
 	if c.credit.Pause(true) {
 		input = stdio.InputIdle
 	}
-	defer c.credit.Pause(false)
 	if c.migration.in.Exact() {
 		input = stdio.InputExact
 	}
+	c.awaitMigration(try, input, end)
+}
+
+// restorePause pauses the caller if the previous rexecd had. It must be called before receive and the senders start.
+// InputLost only prevents a migration to this node, which has failed with that rexecd anyway.
+func (c *caller) restorePause() (paused bool) {
+	paused, try := c.saved.Paused()
+	if !paused {
+		return false
+	}
+	end := make(chan func(), 1)
+	c.migration.end = end
+	c.wmu.Lock()
+	c.credit.Pause(true)
+	c.migration.g.Go(func() { c.awaitMigration(try, stdio.InputLost, end) })
+	return true
+}
+
+// endPause lets a paused caller send on its current link again.
+func (c *caller) endPause() {
+	if f := &c.migration; f.end != nil {
+		close(f.end)
+		f.end = nil
+	}
+}
+
+// noteUnsent prevents the recovery of a paused caller until done is called. It is for a signal or a child's event that
+// waits in memory for the end of the migration.
+func (c *caller) noteUnsent() (done func()) {
+	if paused, _ := c.saved.Paused(); !paused {
+		return func() {}
+	}
+	c.saved.Record(func(p *protocol.Progress) { p.Busy++ })
+	return func() { c.saved.Record(func(p *protocol.Progress) { p.Busy-- }) }
+}
+
+// awaitMigration acknowledges an attempt and waits for its end. It then resumes c.credit and unlocks c.wmu.
+func (c *caller) awaitMigration(try uint8, input byte, end <-chan func()) {
+	defer c.wmu.Unlock()
+	defer c.credit.Pause(false)
 	if c.hosted != nil {
 		c.write(protocol.Frame(protocol.KindMigrationAck, 1))
 	}
@@ -109,6 +148,9 @@ func (c *caller) pause(try uint8, end <-chan func()) {
 			first()
 		}
 	case <-c.done:
+	}
+	if c.abandoned.Load() { // the waiting senders are about to lose their data on the closed link
+		c.self.record(func(p *protocol.Progress) { p.Busy += min(p.Busy, 1) })
 	}
 }
 

@@ -56,7 +56,7 @@ func decodeChild(data []byte) (e childEvent, ok bool) {
 func (h *hostedCaller) reportChildren(gone []int32) {
 	h.wmu.Lock() // reaping and reporting must be atomic with respect to a migration
 	defer h.wmu.Unlock()
-	if h.migration.home {
+	if h.migration.home || h.abandoned.Load() {
 		return
 	}
 	h.record(func(p *protocol.Progress) { p.Busy++ })
@@ -81,6 +81,7 @@ func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 	// finds the new caller. It may also be returning, and get its mirrors while this call waits for the lock.
 	found := ch.mirrors.apply(parent, ev)
 	if h := ch.lookup(parent); h != nil && h.surrogate() != nil {
+		defer h.noteUnsent()()
 		h.wmu.Lock() // as in reportChildren
 		if !h.migration.home {
 			ev.send(h.write)

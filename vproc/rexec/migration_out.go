@@ -236,8 +236,7 @@ func (c *command) handOver(h *handover) {
 		c.io.Close() // the process may return at once and need its session's terminal
 		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
 		close(c.exited)
-		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
-		return
+		return // without a deadline: the caller may need the event again after a hang; see resultTimeout
 	}
 	h.event.Type |= eventKeepLink
 	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))

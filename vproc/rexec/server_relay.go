@@ -48,12 +48,13 @@ type relay struct {
 	// request after an outage, because the other node may have run and forgotten it.
 	incarnations string
 
-	closed       atomic.Bool // all outputs are closed
-	migrated     atomic.Bool // the command has left node
-	resultSent   atomic.Bool // the command's result was sent to the caller
-	closeMu      sync.Mutex  // held to set callerClosed, and by writers other than copyToCommand
-	callerClosed atomic.Bool // KindCallerClosed was sent
-	reusable     bool        // the stream can carry another command; owned by copyToCaller
+	closed       atomic.Bool  // all outputs are closed
+	migrated     atomic.Bool  // the command has left node
+	tracer       atomic.Int32 // the thread of rexecd that traced the surrogate at that time
+	resultSent   atomic.Bool  // the command's result was sent to the caller
+	closeMu      sync.Mutex   // held to set callerClosed, and by writers other than copyToCommand
+	callerClosed atomic.Bool  // KindCallerClosed was sent
+	reusable     bool         // the stream can carry another command; owned by copyToCaller
 }
 
 // hasLeft reports whether a node has left the cluster.
@@ -297,6 +298,11 @@ func (r *relay) copyToCommand(local net.Conn) {
 	_ = r.remote.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
 	switch {
 	case r.migrated.Load():
+		// A dying thread loses its program before its descriptors (do_exit in kernel/exit.c).
+		if surrogate.Is(int(r.identity.PID)) && proc.Program(int(r.tracer.Load())) == "" {
+			_ = r.remote.Close() // the next rexecd may need the event
+			return
+		}
 	case r.resultSent.Load():
 		if surrogate.Is(int(r.identity.PID)) && !r.waker.exitsWithin(protocol.GraceTimeout) {
 			r.resultSent.Store(false) // rexecd has exited without using the result, and the next one needs it
@@ -369,6 +375,7 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 			}
 		}
 		if k == protocol.KindMigration && len(data) == binary.Size(migrationEvent{}) && data[0] >= eventMigrated {
+			r.tracer.Store(int32(surrogate.Tracer(int(r.identity.PID))))
 			r.migrated.Store(true)
 		}
 		if k == protocol.KindClosed && len(data) == 0 {

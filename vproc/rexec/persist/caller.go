@@ -52,13 +52,16 @@ type callerState struct {
 
 	result     [64]byte // the KindExit and KindClosed frames that were handled
 	resultSize int
-	finished   bool // only the exit of the surrogate remains
+	finished   bool  // only the exit of the surrogate remains
+	paused     bool  // nothing may be sent until the command's migration ends
+	attempt    uint8 // the number of that migration
 	status     unix.WaitStatus
 }
 
 // summary returns the Progress for a daemon that cannot read the rest of the state.
 func (s *callerState) summary() protocol.Progress {
 	p := s.Progress
+	p.Migrating = p.Migrating || s.paused
 	p.Received -= min(p.Received, uint64(s.frameSize))
 	if s.frameSize+s.unsent+s.resultSize > 0 || s.unsentEOF || s.transfers[reading].method != idle || s.finished {
 		p.Busy++
@@ -220,7 +223,7 @@ func (c *Caller) Stream() *resume.Stream {
 
 // NewStream returns an empty stream, for the command's next node. The previous stream must be closed.
 func (c *Caller) NewStream() *resume.Stream {
-	c.update(func(s *callerState) { s.Received, s.Sent, s.backlogFrom = 0, 0, 0 })
+	c.update(func(s *callerState) { s.Received, s.Sent, s.backlogFrom, s.paused = 0, 0, 0, false })
 	return c.Stream()
 }
 
@@ -261,6 +264,22 @@ func (c *Caller) Handled(change func(*protocol.Progress)) {
 func (c *Caller) Replay() (result, unhandled []byte) {
 	s := c.state()
 	return s.result[:s.resultSize], bytes.Clone(c.mem[frameAt:][:s.frameSize])
+}
+
+// SetPaused records whether the caller waits for the end of a migration attempt. c may be nil.
+func (c *Caller) SetPaused(paused bool, attempt uint8) {
+	if c != nil {
+		c.update(func(s *callerState) { s.paused, s.attempt = paused, attempt })
+	}
+}
+
+// Paused returns what SetPaused has recorded for the current stream. c may be nil.
+func (c *Caller) Paused() (paused bool, attempt uint8) {
+	if c == nil {
+		return false, 0
+	}
+	s := c.state()
+	return s.paused, s.attempt
 }
 
 // Finish records that the surrogate is about to exit with a status.
