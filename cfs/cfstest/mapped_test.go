@@ -135,7 +135,10 @@ func TestIdleOpenOfDamagedFile(t *testing.T) {
 			// A new server cannot know whether the node was clean, so the damage does not depend on timing.
 			c.Do(PowerCut(1), Kill(Server), Run(Server), Evict(1), Kill(2), Run(2))
 			for _, node := range []int{3, 2} {
-				_, err := os.ReadFile(c.Dir(node) + "/f")
+				f, err := os.OpenFile(c.Dir(node)+"/f", os.O_RDWR, 0)
+				if err == nil {
+					err = errors.Join(errorOf(f.ReadAt([]byte{0}, 0)), f.Close())
+				}
 				if use == "read" && err != nil || use != "read" && !errors.Is(err, unix.EIO) {
 					t.Errorf("a new open on node %d: %v", node, err)
 				}
@@ -144,6 +147,22 @@ func TestIdleOpenOfDamagedFile(t *testing.T) {
 			wantDamaged(t, idle)
 		})
 	}
+}
+
+// An older mapping that was never touched does not get the pages of a newer open.
+func TestUntouchedMappingOfDamagedFile(t *testing.T) {
+	s := newSharedMapping(t, 0)
+	s.Do(PowerCut(1), Kill(Server), Run(Server), Evict(1))
+	newer := openFile(t, s.Dir(2)+"/f", os.O_RDONLY)
+	s.Do(Kill(2), Run(2))
+	if _, err := newer.ReadAt([]byte{0}, 0); !errors.Is(err, unix.EIO) {
+		t.Errorf("a cached read beside the mapping: %v, want EIO", err)
+	}
+	if got, err := loadMapped(s.mappings[1], 3); !errors.Is(err, unix.EFAULT) {
+		t.Errorf("the mapping has %q (%v), want SIGBUS", got, err)
+	}
+	testkit.Must(t, errors.Join(unix.Munmap(s.mappings[1]), s.files[1].Close()))
+	testkit.Eventually(t, "the file is released", func() bool { return errorOf(newer.ReadAt([]byte{0}, 0)) == nil })
 }
 
 // The call that ends the damage still fails if it uses an older open file.

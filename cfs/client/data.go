@@ -64,6 +64,9 @@ func (q *request) read(n *inode) unix.Errno {
 // holdForRead holds a file for a read, and prepares the kernel for the pages that it has locked for it, if any.
 func (q *request) holdForRead(n *inode, pages span) unix.Errno {
 	if pages.to > 0 {
+		if n.noPages {
+			return unix.EIO
+		}
 		q.setPaged(n, n.mappers > 0)
 	}
 	e := q.pin(n, token.Read, pages)

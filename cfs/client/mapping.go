@@ -32,6 +32,7 @@ type mappingState struct {
 	cleanDue    bool   // cleanLater runs
 	paged       bool   // the kernel has asked for pages that could be mapped writable since the file was opened
 	stored      bool   // the kernel has written pages back since the file was opened
+	noPages     bool   // a revoked open file could map the pages of newer ones, so the kernel gets none
 	damaged     bool   // stores of this node were lost; ends with the last close
 
 	mutexWaiter *futex.Waiter // waits for a mutex that the current revocation is to recover
@@ -154,10 +155,13 @@ func (c *Client) revokeOpens(n *inode) bool {
 		return false
 	}
 	for o := range n.lockers {
-		if len(o.locking) > 0 {
+		// The server keeps a flock(2) whose conversion it has refused.
+		if len(o.locking) > 0 || slices.ContainsFunc(o.owners, func(w lockOwner) bool { return w.Flock }) {
 			return false
 		}
 	}
+	n.noPages = n.mappers > 0
+	c.saveInode(n)
 	for _, o := range c.opens {
 		if o.inode == n && !o.revoked {
 			o.revoked = true
@@ -165,6 +169,20 @@ func (c *Client) revokeOpens(n *inode) bool {
 		}
 	}
 	return true
+}
+
+// allowPages ends noPages once the last revoked open file is released.
+func (c *Client) allowPages(n *inode) {
+	if !n.noPages {
+		return
+	}
+	for _, o := range c.opens {
+		if o.inode == n && o.revoked {
+			return
+		}
+	}
+	n.noPages = false
+	c.saveInode(n)
 }
 
 // checkDamage returns EIO for a held file that has lost stores, unless all its open files can be revoked.

@@ -193,6 +193,7 @@ func (q *request) release(n *inode) unix.Errno {
 	}
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
+	q.allowPages(n)
 	q.deleteState(keyOpen, o.handle, "")
 	if o.reported.sync != 0 {
 		q.deleteState(keyCursor, o.handle, "")

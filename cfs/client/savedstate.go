@@ -51,6 +51,7 @@ const (
 	savedSizeSynced
 	savedBound
 	savedDamaged
+	savedNoPages
 	savedUnpaged // inverted, because e6d5524d does not save it
 )
 
@@ -184,7 +185,8 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 		n.linkable, n.ownerChanged, n.bound = bits&savedLinkable != 0, bits&savedOwnerChanged != 0,
 			bits&savedBound != 0
 		n.kernelAttr, n.hasPages = n.token != token.None, n.token != token.None
-		n.padded, n.damaged, n.paged = n.hasPages, bits&savedDamaged != 0, bits&savedUnpaged == 0
+		n.padded, n.damaged = n.hasPages, bits&savedDamaged != 0
+		n.paged, n.noPages = bits&savedUnpaged == 0, bits&savedNoPages != 0
 		if n.dir != nil {
 			n.dir.listed = true
 		}
@@ -269,6 +271,9 @@ func (c *Client) saveInode(n *inode) {
 	}
 	if n.damaged {
 		value[1] |= savedDamaged
+	}
+	if n.noPages {
+		value[1] |= savedNoPages
 	}
 	if !n.paged {
 		value[1] |= savedUnpaged

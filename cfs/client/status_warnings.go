@@ -16,7 +16,7 @@ func (c *Client) Warning() *api.CFSWarning {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, o := range c.opens {
-		if n := o.inode; n.damaged || n.traits&rpc.Damaged != 0 {
+		if n := o.inode; n.damaged || n.noPages || n.traits&rpc.Damaged != 0 {
 			return &api.CFSWarning{
 				Problem: fmt.Sprintf("%q (inode %d) returns EIO: a node has failed with unsent stores to its mapping",
 					n.path(), n.attr.Ino),

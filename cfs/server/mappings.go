@@ -147,7 +147,7 @@ func (s *Server) loseMappings(c *session) {
 		}
 		record.lost = true
 		path, _ := s.files.path(h) // only for the message
-		s.config.Log.Warn("stores to a mapped file may be lost; it returns EIO until all nodes have closed it",
+		s.config.Log.Warn("stores to a mapped file may be lost; it returns EIO until its users have reopened it",
 			"op", "cfs", "export", s.config.Dir, "node", c.node, "file", path)
 	}
 }
