@@ -19,7 +19,6 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
-	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/persist"
@@ -162,7 +161,7 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 	return c.loop(ctx, signals)
 }
 
-func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStatus, error) {
+func (c *caller) loop(ctx context.Context, signals <-chan caughtSignal) (ExitStatus, error) {
 	look := time.NewTimer(stdio.ForegroundPoll)
 	defer look.Stop()
 	var moved chan struct{}
@@ -210,17 +209,16 @@ func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 			case e.kind == protocol.KindError:
 				return e.status, e.err
 			}
-		case info, more := <-signals:
+		case caught, more := <-signals:
 			if !more { // the surrogate has ended, or is released
 				c.detach()
 				return ExitStatus{Code: 255}, nil
 			}
-			if c.handleShutdown(&info) {
-				return ExitStatus{Signal: info.Signal}, nil
+			if c.handleShutdown(&caught.info) {
+				return ExitStatus{Signal: caught.info.Signal}, nil
 			}
-			done := c.noteUnsent()
-			c.forwardSignal(&info)
-			done()
+			c.forwardSignal(&caught.info)
+			caught.forwarded()
 		case <-c.cont:
 			c.continueCommand(0)
 		case <-moved:

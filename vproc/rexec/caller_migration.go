@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"os"
 	"sync"
@@ -37,6 +38,11 @@ const (
 	eventReturned          // the surrogate will become the process again
 	eventKeepLink = 1 << 7 // flag for the previous two: pass the old link to an output forwarder
 )
+
+// reportsCommit reports whether a frame says that the command has left its node.
+func reportsCommit(k protocol.Kind, data []byte) bool {
+	return k == protocol.KindMigration && len(data) == binary.Size(migrationEvent{}) && data[0] >= eventMigrated
+}
 
 // migrationState is a caller's state for migrations of its command. The goroutine of receive owns it.
 type migrationState struct {
@@ -98,7 +104,7 @@ func (c *caller) pause(try uint8, end <-chan func()) {
 	if c.migration.in.Exact() {
 		input = stdio.InputExact
 	}
-	c.awaitMigration(try, input, end)
+	c.awaitMigration(c.link(), try, input, end)
 }
 
 // restorePause pauses the caller if the previous rexecd had. It must be called before receive and the senders start.
@@ -108,11 +114,11 @@ func (c *caller) restorePause() (paused bool) {
 	if !paused {
 		return false
 	}
-	end := make(chan func(), 1)
+	source, end := c.link(), make(chan func(), 1)
 	c.migration.end = end
 	c.wmu.Lock()
 	c.credit.Pause(true)
-	c.migration.g.Go(func() { c.awaitMigration(try, stdio.InputLost, end) })
+	c.migration.g.Go(func() { c.awaitMigration(source, try, stdio.InputLost, end) })
 	return true
 }
 
@@ -135,13 +141,13 @@ func (c *caller) noteUnsent() (done func()) {
 }
 
 // awaitMigration acknowledges an attempt and waits for its end. It then resumes c.credit and unlocks c.wmu.
-func (c *caller) awaitMigration(try uint8, input byte, end <-chan func()) {
+func (c *caller) awaitMigration(source link, try uint8, input byte, end <-chan func()) {
 	defer c.wmu.Unlock()
 	defer c.credit.Pause(false)
 	if c.hosted != nil {
-		c.write(protocol.Frame(protocol.KindMigrationAck, 1))
+		_, _ = source.Write(protocol.Frame(protocol.KindMigrationAck, 1))
 	}
-	c.write(protocol.Frame(protocol.KindMigrationAck, try, input))
+	_, _ = source.Write(protocol.Frame(protocol.KindMigrationAck, try, input)) // receive notices a lost link
 	select {
 	case first, moved := <-end:
 		if moved {

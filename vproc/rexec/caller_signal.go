@@ -15,14 +15,20 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
+// caughtSignal is a signal that waits to be forwarded.
+type caughtSignal struct {
+	info      sys.Siginfo
+	forwarded func() // see noteUnsent
+}
+
 // catchSignals delivers the signals to forward on a channel until stop is called. SIGCONT goes to c.cont instead, but
 // see caller.continues. Ignored signals stay ignored.
-func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
+func (c *caller) catchSignals() (signals <-chan caughtSignal, stop func(), err error) {
 	next, end, err := c.self.catch()
 	if err != nil {
 		return nil, nil, fmt.Errorf("signals: %w", err)
 	}
-	out, done := make(chan sys.Siginfo, signalBuffer), make(chan struct{})
+	out, done := make(chan caughtSignal, signalBuffer), make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
 		defer close(out)
@@ -36,8 +42,12 @@ func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err er
 				poll.Wake(c.cont)
 				continue
 			}
+			caught := caughtSignal{info, func() {}}
+			if !isChildSignal(&info) { // the next rexecd looks for children itself
+				caught.forwarded = c.noteUnsent()
+			}
 			select {
-			case out <- info:
+			case out <- caught:
 			case <-done:
 				return
 			}

@@ -142,7 +142,7 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
 		_, _ = it.procs.records.Put(r.pid, pidfd, ""), unix.Close(pidfd)
 	}
-	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
+	p, err := surrogate.HoldOnce(int(r.pid), func() { it.cleanUpIPC(r.pid) })
 	if err != nil {
 		it.log.Warn("cannot hold an intermediate surrogate; local relatives will see the process as killed",
 			"op", "migrate", "err", err)

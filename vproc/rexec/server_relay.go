@@ -374,7 +374,7 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 				g.Go(func() { r.watchRelative(pid, done) })
 			}
 		}
-		if k == protocol.KindMigration && len(data) == binary.Size(migrationEvent{}) && data[0] >= eventMigrated {
+		if reportsCommit(k, data) {
 			r.tracer.Store(int32(surrogate.Tracer(int(r.identity.PID))))
 			r.migrated.Store(true)
 		}

@@ -30,6 +30,7 @@ type Process struct {
 	PID int
 
 	tracer sys.Thread
+	kept   uint64 // keptSignals or 0
 	ended  func()
 	done   chan struct{}
 	killed bool // of the tracer, until done is closed
@@ -44,11 +45,17 @@ type Process struct {
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
 // when it has ended, before its parent can know that.
-func Hold(pid int, ended func()) (*Process, error) {
+func Hold(pid int, ended func()) (*Process, error) { return trace(pid, keptSignals, ended) }
+
+// HoldOnce is like Hold for a surrogate that will get no other tracer. If this one dies, signals have their default
+// action.
+func HoldOnce(pid int, ended func()) (*Process, error) { return trace(pid, 0, ended) }
+
+func trace(pid int, kept uint64, ended func()) (*Process, error) {
 	if !Is(pid) {
 		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}
-	p := &Process{PID: pid, ended: ended, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
+	p := &Process{PID: pid, kept: kept, ended: ended, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
 		more: make(chan struct{}, 1)}
 	held := make(chan error)
 	go func() {

@@ -25,7 +25,7 @@ func (t *tracee) aimAtSleep() error {
 	if _, err := unix.PtracePeekText(t.PID, sys.IdleCatch, code[:]); err != nil || code[0] == 0 {
 		return t.aim(sysPause, [6]uint64{})
 	}
-	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(keptSignals)))
+	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(t.kept)))
 }
 
 // takeHandledSignal takes the signal of a handler that the new tracer has interrupted.
