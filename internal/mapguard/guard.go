@@ -2,7 +2,7 @@
 //
 // Linux asks only security modules before a process attaches a System V segment or maps a FUSE file that passes
 // through. A Guard is therefore a BPF program on the hook mmap_file. It applies to the processes in the caller's
-// cgroup namespace, is loaded when the first file is added, and ends with the calling process.
+// cgroup namespace, is loaded when the first file is added, and ends with the calling process unless Keep is used.
 //
 // The package has no goroutines.
 package mapguard
@@ -10,6 +10,7 @@ package mapguard
 import (
 	"errors"
 	"fmt"
+	"os"
 	"sync"
 
 	"github.com/cilium/ebpf"
@@ -30,6 +31,7 @@ type Guard struct {
 	program *program
 	err     error // why the program could not be loaded
 	allowed map[int]bool
+	store   func(*os.File) // see Keep
 }
 
 // Add refuses new mappings of a file.
@@ -41,12 +43,32 @@ func (g *Guard) Add(f File) error {
 		for tid := range g.allowed {
 			g.mark(tid)
 		}
+		g.storeProgram()
 	}
 	if g.err != nil {
 		return fmt.Errorf("load a BPF security program: %w", g.err)
 	}
 	table, key := g.program.locate(f)
 	return table.Put(key, uint32(1))
+}
+
+// Keep passes store a file that keeps the guard in force while any process has a duplicate of it. It does so now, with
+// nil if no program is loaded, and again when one is. To replace an earlier guard without a gap, call Add first.
+func (g *Guard) Keep(store func(*os.File)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.store = store
+	g.storeProgram()
+}
+
+func (g *Guard) storeProgram() {
+	switch {
+	case g.store == nil:
+	case g.program == nil:
+		g.store(nil)
+	default:
+		g.store(g.program.link)
+	}
 }
 
 // Remove ends a successful Add.

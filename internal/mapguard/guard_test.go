@@ -59,4 +59,32 @@ func TestGuard(t *testing.T) {
 		g.Remove(f)
 		attach("removed", nil)
 	}
+
+	var stored *os.File
+	store := func(f *os.File) {
+		previous := stored
+		if f != nil {
+			stored, err = sys.Dup(f)
+			testkit.Must(t, err)
+		}
+		_ = previous.Close()
+	}
+	var first, second, third Guard
+	first.Keep(store)
+	testkit.Must(t, first.Add(File{FD: fd}))
+	first.program.close()
+	attach("after the first owner's exit", unix.EPERM)
+	testkit.Must(t, second.Add(File{FD: fd}))
+	second.Keep(store)
+	end := second.Allow(unix.Gettid())
+	attach("allowed by the second owner", nil)
+	end()
+	second.program.close()
+	attach("after the second owner's exit", unix.EPERM)
+	duplicate, err := sys.Dup(stored)
+	testkit.Must(t, errors.Join(err, End(duplicate)))
+	attach("ended", nil)
+	if third.Keep(store); stored.Close() == nil {
+		t.Error("an empty guard has not replaced the stored one")
+	}
 }

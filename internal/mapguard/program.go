@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
@@ -25,7 +26,7 @@ const (
 // program is the attached BPF program and its sets.
 type program struct {
 	segments, files, threads *ebpf.Map
-	link                     link.Link
+	link                     *os.File // the program is attached while this file is open
 }
 
 func load() (_ *program, err error) {
@@ -141,7 +142,39 @@ func (p *program) attach() error {
 		return err
 	}
 	defer func() { _ = loaded.Close() }()
-	p.link, err = link.AttachCgroup(link.CgroupOptions{Path: "/sys/fs/cgroup", Attach: ebpf.AttachLSMCgroup,
-		Program: loaded})
+	p.link, err = attachToCgroup(loaded)
 	return err
+}
+
+// attachToCgroup attaches a program to the root of the cgroup namespace, and returns the BPF link.
+func attachToCgroup(program *ebpf.Program) (*os.File, error) {
+	cgroup, err := os.Open("/sys/fs/cgroup")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = cgroup.Close() }()
+	raw, err := link.AttachRawLink(link.RawLinkOptions{Target: int(cgroup.Fd()), Attach: ebpf.AttachLSMCgroup,
+		Program: program})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = raw.Close() }()
+	fd, err := unix.FcntlInt(uintptr(raw.FD()), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "mapguard"), nil
+}
+
+// End ends the guard of a file from Keep, even if the file has duplicates, and closes the file.
+func End(f *os.File) error {
+	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if _ = f.Close(); err != nil {
+		return err
+	}
+	attached, err := link.NewFromFD(fd)
+	if err != nil {
+		return err
+	}
+	return errors.Join(attached.Detach(), attached.Close())
 }

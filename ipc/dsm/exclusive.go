@@ -2,6 +2,8 @@ package dsm
 
 import (
 	"context"
+	"errors"
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -66,15 +68,49 @@ func (o *Object) unguard() {
 	}
 }
 
-// guardRecovered guards the objects of an earlier daemon that have members or have lost pages. It also registers
-// what services have mapped without a guard.
+// guardRecovered guards the objects of an earlier daemon that have members or have lost pages, and then ends that
+// daemon's guard. It must be called before this daemon maps an object or serves calls.
 func (s *Service) guardRecovered() {
-	for _, o := range s.Objects("") {
-		if o.atHome() && o.State().Lost {
-			release := o.hold()
-			o.guard()
-			release()
+	var shared []*Object
+	s.mu.Lock()
+	for o := range s.all {
+		if o.home != nil && len(o.visits)+o.home.Lost() > 0 {
+			shared = append(shared, o)
 		}
+	}
+	s.unlock()
+	for _, o := range shared {
+		o.guard()
+	}
+	previous, missing := s.h.Keep.Take(guardName)
+	if s.guard.Keep(s.storeGuard); missing != nil {
+		return
+	}
+	if err := mapguard.End(previous); err != nil { // systemd may still have a duplicate
+		s.h.Log.Warn("cannot end the mapping guard of the previous iod", "op", "dsm", "err", err)
+	}
+}
+
+// guardName is the name under which PID 1 keeps the guard.
+const guardName = "shared memory guard"
+
+// storeGuard has PID 1 keep the guard in force during a restart; see mapguard.Guard.Keep.
+func (s *Service) storeGuard(f *os.File) {
+	var err error
+	if f != nil {
+		err = s.h.Keep.Put(guardName, f)
+	}
+	if f == nil || err != nil {
+		err = errors.Join(err, s.h.Keep.Drop(guardName))
+	}
+	if err != nil {
+		s.h.Log.Warn("cannot store the mapping guard; it will not apply while iod restarts", "op", "dsm", "err", err)
+	}
+}
+
+// registerRecovered registers what services have mapped during a restart without a guard.
+func (s *Service) registerRecovered() {
+	for _, o := range s.Objects("") {
 		s.mu.Lock()
 		if len(o.visits) > 0 && !o.registered {
 			o.begin()

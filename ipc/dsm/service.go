@@ -119,6 +119,7 @@ func New(h *iod.Host) (s *Service, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("shared memory: %w", err)
 	}
+	s.guardRecovered()
 	h.Transport.HandleBulk(streamName, s.accept)
 	h.API.Handle(api.MethodPages, api.Limited(false, api.Answers(s.pages)))
 	h.Transport.Handle(methodOwnerLives, ics.Unary(s.serveOwnerLives))
@@ -137,7 +138,7 @@ func (s *Service) Run(ctx context.Context) error {
 	s.tasks.Go(s.watchMembership)
 	s.tasks.Go(s.runAlarm)
 	s.settle()
-	s.tasks.Go(s.guardRecovered)
+	s.tasks.Go(s.registerRecovered)
 	s.tasks.Go(s.serveFaults)
 	s.tasks.Go(func() { s.futexes.Run(s.ctx, s.lookForWaiters) })
 	s.sweep()

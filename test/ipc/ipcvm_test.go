@@ -22,7 +22,11 @@ i=$(/srv/shared make 4096); run ssi onnode 2 /srv/shared $i attach put 0 7 say h
 ssi migrate 1 $P >/dev/null; end
 i=/dev/shm/mapped; truncate -s 4096 $i; run ssi onnode 2 /srv/shared $i attach put 0 8 say here line get 0; read x <&4
 private() { perl -le '$at = syscall(9, 0, 4096, 1, 2, 0, 0); print $at < 0 ? $! : ord unpack "P1", pack "Q", $at' <$i; }
-/srv/shared $i attach get 0; private; ssi migrate 1 $P >/dev/null; end
+/srv/shared $i attach get 0; private
+iod() { for p in $(cat /proc/1/task/*/children); do grep -qszx iod /proc/$p/cmdline && echo $p; done; true; }; old=$(iod)
+perl -le 'kill 9, shift or die; until (-e "/run/back") { $n++ if syscall(9, 0, 4096, 1, 2, 0, 0) > 0; select $x, $x, $x, 0.01 }
+print $n ? "unguarded" : "guarded"' $old <$i 3>&- & until iod | grep -qvx $old; do sleep 0.1; done
+/srv/shared $i attach get 0; touch /run/back; wait $!; ssi migrate 1 $P >/dev/null; end
 until private | grep -v permitted; do :; done
 `
 
@@ -53,7 +57,7 @@ func TestMachinesIPC(t *testing.T) {
 		said = append(said, line[1])
 	}
 	if got, want := strings.Join(said, " "), "EINTR undone msg mq path abstract status 0 2 one two fifo "+
-		"7 attach: EPERM status 0 8 Operation not permitted 8 status 0 8"; got != want {
+		"7 attach: EPERM status 0 8 Operation not permitted 8 guarded 8 status 0 8"; got != want {
 		t.Errorf("they say\n%s\nwant\n%s", got, want)
 	}
 }
