@@ -25,7 +25,7 @@ type openFile struct {
 	inode    *inode
 	flags    uint32
 	reported errorCursor
-	revoked  bool        // it fails until it is closed: an eviction has dropped its locks, or see revokeOpens
+	revoked  bool        // it returns EIO: an eviction has dropped its locks, or the file was damaged
 	leased   bool        // see limitOpenFiles
 	owners   []lockOwner // owners that have taken locks through this file
 	wbHandle uint64      // handle of the matching open file in the write-back mount, if any
