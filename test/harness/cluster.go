@@ -3,6 +3,7 @@ package harness
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strings"
@@ -69,7 +70,10 @@ func WithName(name string) func(*lab.Options) {
 // LabName returns a lab name that no other test or test process uses.
 func LabName(t *testing.T) string {
 	name := strings.NewReplacer("/", "-", "#", "-").Replace(t.Name())
-	return name[:min(len(name), 24)] + UniqueSuffix()
+	if len(name) > 24 {
+		name = fmt.Sprintf("%.18s%06x", name, crc32.ChecksumIEEE([]byte(name))>>8)
+	}
+	return name + UniqueSuffix()
 }
 
 // UniqueSuffix returns a suffix that distinguishes concurrent test processes.
