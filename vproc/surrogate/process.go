@@ -45,7 +45,12 @@ type Process struct {
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
 // when it has ended, before its parent can know that.
-func Hold(pid int, ended func()) (*Process, error) { return trace(pid, keptSignals, ended) }
+func Hold(pid int, ended func()) (*Process, error) {
+	if hasOwnFilter(pid) {
+		return trace(pid, 0, ended)
+	}
+	return trace(pid, keptSignals, ended)
+}
 
 // HoldOnce is like Hold for a surrogate that will get no other tracer. If this one dies, signals have their default
 // action.
@@ -144,7 +149,7 @@ func (p *Process) Next(stop <-chan struct{}) ([]byte, error) {
 func (p *Process) Release() {
 	_ = p.do(func(t *tracee) error {
 		t.over = true
-		return unix.PtraceDetach(p.PID)
+		return errors.Join(t.aim(sysPause, [6]uint64{}), unix.PtraceDetach(p.PID))
 	})
 	<-p.done
 }

@@ -1,6 +1,7 @@
 package surrogate
 
 import (
+	"os"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -39,9 +40,17 @@ func (t *tracee) takeHandledSignal() {
 	}
 }
 
+// hasOwnFilter reports whether a process has a seccomp filter besides the daemon's and that of the process space.
+// Without a tracer, such a filter may kill the surrogate for any call but pause(2).
+func hasOwnFilter(pid int) bool {
+	return statusNumber(pid, "Seccomp_filters") > statusNumber(os.Getpid(), "Seccomp_filters")+1
+}
+
 // Tracer returns the ID of the thread that traces a process, or 0.
-func Tracer(pid int) int {
+func Tracer(pid int) int { return statusNumber(pid, "TracerPid") }
+
+func statusNumber(pid int, field string) int {
 	status, _ := proc.File(pid, "status") // the process has ended
-	tid, _ := strconv.Atoi(string(proc.Field(status, "TracerPid")))
-	return tid
+	n, _ := strconv.Atoi(string(proc.Field(status, field)))
+	return n
 }
