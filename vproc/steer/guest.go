@@ -23,6 +23,8 @@ const (
 	connectTime = 50 * time.Millisecond
 	// leftTime is for how long packets may still come for a socket that has left.
 	leftTime = 10 * time.Second
+	// answerTime is how long an owner may leave reports unanswered before it may have missed one.
+	answerTime = 3 * reportTime
 	// idleTime is for how long the namespace of an owner is kept without a socket.
 	idleTime = time.Minute
 )
@@ -44,6 +46,7 @@ type guest struct {
 	crashed  bool           // the guest exists only to deliver frameLost
 	moves    int            // that are under way
 	used     time.Time
+	answered time.Time // when the owner last answered a report
 }
 
 // mark is the part that a socket has in a move.
@@ -134,7 +137,7 @@ func (s *Steering) report(g *guest) bool {
 			here[e.flow] = true
 		}
 	}
-	var claims, released []flow
+	var claims []flow
 	for f := range g.claimed { // the port of a listener is wanted again at once
 		if !here[f] && f.connection() && g.marks[f] == nil {
 			claims = append(claims, f)
@@ -143,14 +146,7 @@ func (s *Steering) report(g *guest) bool {
 	for f := range here {
 		claims = append(claims, f)
 	}
-	for f, m := range g.marks {
-		if m.left.IsZero() {
-			continue
-		}
-		if released = append(released, f); time.Since(m.left) > leftTime && (g.connected() || g.orphaned) {
-			delete(g.marks, f)
-		}
-	}
+	released := g.released(time.Now())
 	g.claimed, g.lost = here, map[flow]bool{}
 	if g.connected() {
 		g.tunnel.sendFlows(frameRelease, released)
@@ -175,6 +171,23 @@ func (s *Steering) report(g *guest) bool {
 		return false
 	}
 	return true
+}
+
+// released returns the sockets that have left. It forgets each after leftTime of contact with the owner, which would
+// take a socket that is neither claimed nor released for closed. The lock is held.
+func (g *guest) released(now time.Time) (flows []flow) {
+	silent := !g.orphaned && (!g.connected() || now.Sub(g.answered) > answerTime)
+	for f, m := range g.marks {
+		if m.left.IsZero() {
+			continue
+		}
+		if flows = append(flows, f); silent {
+			m.left = now
+		} else if now.Sub(m.left) > leftTime {
+			delete(g.marks, f)
+		}
+	}
+	return flows
 }
 
 // reset ends connections that their owner has lost. A SYN has each tell the number that a reset needs: RFC 5961, 4.
@@ -257,8 +270,10 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 			g.deliver(p)
 		} else if kind == frameUnknown {
 			g.reset(decodeFlows(data))
-		} else if kind == frameEnd && g.crashed {
-			g.crashed, g.used = false, time.Time{} // the next report removes the guest
+		} else if kind == frameEnd {
+			if g.answered = time.Now(); g.crashed {
+				g.crashed, g.used = false, time.Time{} // the next report removes the guest
+			}
 		}
 	})
 	s.mu.Lock()

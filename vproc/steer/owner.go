@@ -30,6 +30,7 @@ const (
 type route struct {
 	node    id.Node   // 0: it is on its way, and they wait
 	since   time.Time // that was last said
+	via     *tunnel   // brought the last claim
 	moving  bool      // it is still here, or here again, and a move is going to say what becomes of it
 	learned bool      // a guest has accepted it, and no report has had it yet
 	relayed bool      // it belongs to a relay, which ends with this daemon
@@ -303,7 +304,9 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 			began = time.Now()
 		case frameEnd:
 			s.drop(func(_ flow, r *route) bool {
-				return r.node == node && r.since.Before(began) && (!r.learned || time.Since(r.since) > 2*reportTime)
+				// After a hang, the backlog of an old tunnel can follow a claim that came through its successor.
+				ordered := !r.learned && r.via == t
+				return r.node == node && r.since.Before(began) && (ordered || time.Since(r.since) > 2*reportTime)
 			})
 			s.countReports(node, 1)
 			t.send(frameEnd)
@@ -334,7 +337,11 @@ func (s *Steering) takeFromGuests(node id.Node, t *tunnel, kind byte, data []byt
 		s.dropLost(node)
 	case frameClaim:
 		t.sendFlows(frameUnknown, slices.DeleteFunc(decodeFlows(data), func(f flow) bool {
-			return s.claim(node, f, false)
+			known := s.claim(node, f, false)
+			if known {
+				s.routes[f].via = t
+			}
+			return known
 		}))
 	case frameRelease:
 		for _, f := range decodeFlows(data) {
