@@ -35,26 +35,26 @@ M=$!; until [ -e /run/held ]; do sleep 0.01; done; `+script)
 // home node. Input that arrives meanwhile is delivered once.
 func TestHomeRexecdKilled(t *testing.T) {
 	t.Parallel()
-	const script = "ask b; wait $M && echo migrated; end"
+	const script = "ask b; wait $M && echo migrated; exec 3>&-; cat <&4; wait $P"
 	t.Run("before the commit", func(t *testing.T) {
 		c := holdMigration(t, script)
 		c.KillDaemon(1, "rexecd")
 		c.Script(1, "onnode 2 true")
 		c.resume()
-		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 3\nmigrated\nstatus 0")
+		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 3\nmigrated")
 	})
 	t.Run("before an abort", func(t *testing.T) {
 		c := holdMigration(t, script)
 		c.KillDaemon(1, "rexecd")
 		c.KillDaemon(2, "rexecd")
 		c.resume()
-		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 2\nstatus 0")
+		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 2")
 	})
 	t.Run("hung during the commit", func(t *testing.T) {
 		c := holdMigration(t, script)
 		c.StopDaemon(1, "rexecd") // until PID 1 restarts it
 		c.resume()
-		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 3\nmigrated\nstatus 0")
+		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 3\nmigrated")
 	})
 }
 
@@ -64,5 +64,5 @@ func TestSourceDiesWithSignalWaiting(t *testing.T) {
 	c.Must(1, "kill", "-USR1", c.pid)
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.resume()
-	c.WaitMatch(1, "cat /run/job", "^python3: node 2: left the cluster.*\n137\n")
+	c.WaitMatch(1, "cat /run/job", "^python3: node 2: .*left the cluster.*\n137\n")
 }

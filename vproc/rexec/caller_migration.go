@@ -81,7 +81,9 @@ func (c *caller) handleMigration(data []byte) bool {
 		c.saved.SetPaused(false, 0)
 		c.endPause()
 	default:
-		c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
+		if ev.Type != eventMigrated { // see finishRelink
+			c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
+		}
 		if ev.Type&eventKeepLink != 0 && c.hosted != nil {
 			c.hosted.forwardOldLink()
 		}
@@ -166,7 +168,8 @@ func (c *caller) relink(ev migrationEvent) {
 	_ = c.link().Close()
 	f.reconnector.Wait()
 	if c.saved != nil {
-		next.Stream = c.saved.NewStream()
+		c.saved.Relink(ev.Node, ev.Token)
+		next.Stream = c.saved.Stream()
 	}
 	f.mu.Lock()
 	c.conn = next
@@ -179,7 +182,8 @@ func (c *caller) relink(ev migrationEvent) {
 	c.credit.Rebase()
 	unread := f.unread
 	f.returning = ev.Type == eventReturned
-	c.self.record(func(p *protocol.Progress) { p.Busy++ })
+	busy := uint8(min(len(unread), 1))
+	c.self.record(func(p *protocol.Progress) { p.Busy += busy })
 	if ev.Type == eventReturned {
 		unread = nil
 		c.credit.Close()
@@ -190,7 +194,7 @@ func (c *caller) relink(ev migrationEvent) {
 		for _, b := range unread {
 			c.write(b)
 		}
-		c.self.record(func(p *protocol.Progress) { p.Busy-- })
+		c.self.record(func(p *protocol.Progress) { p.Busy -= busy })
 	}
 	f.end, f.unread = nil, nil
 	f.reconnector.Go(func() {
@@ -202,6 +206,20 @@ func (c *caller) relink(ev migrationEvent) {
 		}
 		c.keepConnected(f.ctx, next.Stream)
 	})
+}
+
+// finishRelink handles a report of a commit that the previous rexecd has left in the journal. A return home, or a
+// link for an output forwarder, cannot be completed.
+func (j *journal) finishRelink() {
+	_, frame := j.state.Replay()
+	if len(frame) == 0 || !reportsCommit(protocol.Kind(frame[0]), frame[protocol.HeadSize:]) {
+		return
+	}
+	var ev migrationEvent
+	if wire.Decode(frame[protocol.HeadSize:], &ev); ev.Type != eventMigrated {
+		j.record(func(p *protocol.Progress) { p.Migrating = true })
+	}
+	j.state.Relink(ev.Node, ev.Token)
 }
 
 // sendTerminalState sends the foreground state and window size to the command's new node.

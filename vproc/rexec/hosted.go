@@ -109,6 +109,7 @@ func (h *hostedCaller) location() (_ id.Node, placed bool) {
 
 // serve returns when the surrogate has ended or is released.
 func (h *hostedCaller) serve(conn net.Conn) (err error) {
+	h.finishRelink()
 	stream := h.state.Stream()
 	if conn != nil {
 		_ = stream.Attach(conn, 0) // cannot fail, since nothing was sent
@@ -211,9 +212,7 @@ func (h *hostedCaller) makeCaller(stream *resume.Stream) {
 
 // runCaller runs the caller until the command, the surrogate or the daemon ends.
 func (h *hostedCaller) runCaller() (ExitStatus, error) {
-	_, frame := h.state.Replay()
-	relinking := len(frame) > 0 && reportsCommit(protocol.Kind(frame[0]), frame[protocol.HeadSize:])
-	if p := h.state.Progress(); p.Torn() || relinking || !h.state.Settle(h.files) {
+	if p := h.state.Progress(); p.Torn() || !h.state.Settle(h.files) {
 		h.killCommand() // before its streams and inherited locks are closed
 		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
 			"rexecd exited while forwarding input or output of %s; data may be lost", h.Name)

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/protocol"
@@ -221,10 +222,13 @@ func (c *Caller) Stream() *resume.Stream {
 	return stream
 }
 
-// NewStream returns an empty stream, for the command's next node. The previous stream must be closed.
-func (c *Caller) NewStream() *resume.Stream {
-	c.update(func(s *callerState) { s.Received, s.Sent, s.backlogFrom, s.paused = 0, 0, 0, false })
-	return c.Stream()
+// Relink handles the frame that reports the command's migration: the next Stream is empty, and leads to the new node.
+// Any previous stream must be closed.
+func (c *Caller) Relink(node id.Node, token [protocol.TokenSize]byte) {
+	c.update(func(s *callerState) {
+		s.Node, s.Token, s.Base = node, token, s.Consumed
+		s.Received, s.Sent, s.backlogFrom, s.frameSize, s.paused = 0, 0, 0, 0, false
+	})
 }
 
 // Backlog implements resume.Recorder.
