@@ -1,0 +1,6 @@
+//go:build !amd64
+
+package sys
+
+// holderProgram returns the executable file for StartHolder; this processor has none yet.
+func holderProgram(uint64) []byte { return nil }
