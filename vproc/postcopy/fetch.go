@@ -58,6 +58,11 @@ func (p *Pull) fetchAll() {
 		if err == nil {
 			err = p.fetchBy(conn)
 		}
+		p.mu.Lock()
+		if p.quiet() && p.sweep() {
+			p.end(nil)
+		}
+		p.mu.Unlock()
 		if p.answered || failing.IsZero() {
 			p.answered, failing = false, time.Now()
 		} else if time.Since(failing) > Patience && !p.s.recentOutage() {
@@ -65,6 +70,9 @@ func (p *Pull) fetchAll() {
 		}
 	}
 }
+
+// quiet reports whether the loan must stay open when this pull ends; see Service.Recover. p.mu is held.
+func (p *Pull) quiet() bool { return p.recovered && !p.runs }
 
 // regret tells the origin that the process is lost, if it can.
 func (p *Pull) regret() {
@@ -213,6 +221,10 @@ func (p *Pull) ask() {
 		}
 	}
 	if len(p.asked) == 0 && (len(p.spaces) == 0 || p.next == len(p.order) && p.sweep()) {
+		if p.quiet() {
+			p.end(nil)
+			return
+		}
 		p.send(chunk{})
 	}
 	if len(p.unsent) > 0 {

@@ -72,7 +72,7 @@ func FuzzServe(f *testing.F) {
 		requests = requests[:min(len(requests), maxAsked*chunkHead)]
 		s := New(Config{})
 		defer s.Close()
-		l := &Loan{s: s, to: target, memory: file}
+		l := &Loan{s: s, to: target, memory: file, unstore: func() {}}
 		l.ctx, l.end = context.WithCancelCause(s.ctx)
 		s.loans[Token{secret}] = l
 		conn := &scriptedConn{in: bytes.NewReader(append(wire.Append(nil, Token{key}), requests...))}
@@ -97,7 +97,7 @@ func FuzzFetch(f *testing.F) {
 	f.Fuzz(func(t *testing.T, replies []byte) {
 		s := New(Config{})
 		defer s.Close()
-		p, memory := s.newPull(label{}, nil), &space{uffd: -1, lacks: pages{chunkSize: 0b11}}
+		p, memory := s.newPull(label{}, &record{}), &space{uffd: -1, lacks: pages{chunkSize: 0b11}}
 		defer p.close()
 		p.spaces, p.order, p.runs = []*space{memory}, []uint64{chunkSize}, true
 		err := p.fetchBy(&scriptedConn{in: bytes.NewReader(replies)})

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,13 +22,14 @@ import (
 // errReturned is the good end of a loan.
 var errReturned = errors.New("the target needs no more pages")
 
-// Loan is the memory of a process that leaves. It outlives the process, and must be closed.
+// Loan is the memory of a process that leaves. It outlives the process and the daemon, and must be closed.
 type Loan struct {
 	s       *Service
 	token   Token
 	to      id.Node
 	memory  *os.File
-	release func()
+	holder  *os.File // see sys.StartHolder
+	unstore func()   // may be called more than once
 	ctx     context.Context
 	end     context.CancelCauseFunc
 	sent    atomic.Int64
@@ -36,20 +38,45 @@ type Loan struct {
 
 // Lend lets a node pull the memory of a process that stands still, and has a page at an address.
 func (s *Service) Lend(token Token, to id.Node, pid int, at uint64) (*Loan, error) {
+	if s.shelf == nil {
+		return nil, errors.New("the descriptor store is unavailable")
+	}
 	memory, err := os.Open(fmt.Sprintf("/proc/%d/mem", pid))
 	if err != nil {
 		return nil, err
 	}
-	l := &Loan{s: s, token: token, to: to, memory: memory, heard: make(chan struct{}, 1)}
-	if l.release, err = sys.HoldMemory(memory, at); err != nil {
+	holder, err := sys.StartHolder(memory, at, "ssi", "rexecd", "holder") // hidden from users like the daemon
+	if err != nil {
 		_ = memory.Close()
 		return nil, fmt.Errorf("retain the process's memory: %w", err)
 	}
+	name := label{Token: token, From: to}
+	file, err := sys.MemoryFile("ssi-loan", 0, wire.Append(nil, name))
+	if err != nil {
+		_, _ = memory.Close(), holder.Close()
+		return nil, err
+	}
+	l, err := s.newLoan(name, file, holder, memory)
+	if err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// newLoan takes the files of a loan and stores them. It returns a working Loan even if it cannot store them.
+func (s *Service) newLoan(name label, labelFile, holder, memory *os.File) (*Loan, error) {
+	l := &Loan{s: s, token: name.Token, to: name.From, memory: memory, holder: holder, unstore: func() {},
+		heard: make(chan struct{}, 1)}
 	l.ctx, l.end = context.WithCancelCause(s.ctx)
+	box, err := s.shelf.Put(labelFile, holder, memory)
+	if _ = labelFile.Close(); err == nil {
+		l.unstore = sync.OnceFunc(box.Drop)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.loans[token] = l
-	return l, nil
+	s.loans[l.token] = l
+	return l, err
 }
 
 // Wait returns when the target has all that it needs, or is not going to.
@@ -82,8 +109,8 @@ func (l *Loan) Close() {
 	l.s.mu.Lock()
 	delete(l.s.loans, l.token)
 	l.s.mu.Unlock()
-	l.release()
-	_ = l.memory.Close()
+	l.unstore()
+	_, _ = l.holder.Close(), l.memory.Close()
 }
 
 // Serve answers the requests of a node until the connection ends, and closes that.
@@ -119,6 +146,7 @@ func (l *Loan) serve(in io.Reader, conn net.Conn) bool {
 			return true
 		}
 		if c.Pages == 0 {
+			l.unstore()                                          // the target will not tell the next daemon
 			_, _ = conn.Write(wire.Append(nil, chunk{At: gone})) // else the target asks again
 			l.end(errReturned)
 			return true

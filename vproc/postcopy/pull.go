@@ -13,18 +13,21 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 )
 
-// maxSpaces is how many processes of a pull may lack pages at a time. Each takes three descriptors of this daemon.
+// maxSpaces is how many processes of a pull may lack pages at a time. Each takes four descriptors of this daemon.
 const maxSpaces = 1024
 
 // Pull fetches what a process lacks, and its children.
 type Pull struct {
 	label
-	labelFile *os.File
+	recovered bool // an earlier daemon began it
+	rescuer   *sys.Rescuer
+	box       *keeper.Box
 	s         *Service
 	ctx       context.Context
 	end       context.CancelCauseFunc
@@ -33,6 +36,7 @@ type Pull struct {
 	closers sync.WaitGroup
 
 	mu     sync.Mutex
+	record *record // valid while there are spaces
 	spaces []*space
 	lost   bool
 	fetch
@@ -49,6 +53,8 @@ type Memory struct {
 // Pull begins one, and takes the descriptor. What is touched comes from now on, and the rest after Pull.Runs. If the
 // process is killed instead, the pull ends by itself.
 func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
+	// A reader of /proc can keep an address space alive after execve(2).
+	s.eachRecovered(token, func(p *Pull) { p.record.set(flagSuperseded) })
 	begun := sys.Userfault(m.Uffd).Begin() // before that it tells the runtime's poller of an error
 	first, l := newSpace(os.NewFile(uintptr(m.Uffd), "userfaultfd")), label{token, from, int32(m.PID)}
 	file, err := sys.MemoryFile("ssi-pull", 0, wire.Append(nil, l))
@@ -68,8 +74,16 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 			order = append(order, c.At)
 		}
 	}
-	p := s.newPull(l, file)
-	if err := p.keep(first); err != nil {
+	rec, err := openRecord(file)
+	p := s.newPull(l, rec)
+	p.spaces = []*space{first}
+	if err == nil {
+		err = p.store()
+	}
+	if err == nil {
+		err = p.keep(first)
+	}
+	if err != nil {
 		p.close()
 		return nil, err
 	}
@@ -78,18 +92,11 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 	return p, nil
 }
 
-// newPull takes the file of the label.
-func (s *Service) newPull(l label, file *os.File) *Pull {
-	p := &Pull{label: l, s: s, labelFile: file, fetch: fetch{idle: make(chan struct{}, 1)}}
+// newPull takes the record.
+func (s *Service) newPull(l label, rec *record) *Pull {
+	p := &Pull{label: l, s: s, record: rec, fetch: fetch{idle: make(chan struct{}, 1)}}
 	p.ctx, p.end = context.WithCancelCause(s.ctx)
 	return p
-}
-
-// keep takes a space, even if it fails to have that kept over the death of this daemon.
-func (p *Pull) keep(s *space) (err error) {
-	p.spaces = append(p.spaces, s)
-	s.box, err = p.s.shelf.Put(p.labelFile, s.file)
-	return err
 }
 
 func (p *Pull) start() {
@@ -110,9 +117,16 @@ func (p *Pull) Runs() {
 	if p != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.runs = true
-		p.ask()
+		p.setRuns()
 	}
+}
+
+// setRuns is Runs with p.mu held.
+func (p *Pull) setRuns() {
+	if p.runs = true; len(p.spaces) > 0 {
+		p.record.set(flagRuns)
+	}
+	p.ask()
 }
 
 func (p *Pull) run() {
@@ -145,20 +159,22 @@ func (p *Pull) close() {
 	p.mu.Unlock()
 	p.closers.Wait()
 	p.readers.Wait()
-	_ = p.labelFile.Close()
+	p.unstore()
+	p.record.close()
 }
 
-// abandon kills who lacks pages, and reports whether anybody did.
+// abandon kills who lacks pages, and reports whether the source must be told of that.
 func (p *Pull) abandon() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.lost && !p.sweep() {
 		p.lost = true
+		p.record.set(flagLost)
 		p.s.c.Log.Error("killed a process because the rest of its memory is lost", "op", "migrate", "pid", p.PID,
 			"killed", kill(int(p.PID), p.spaces), "err", context.Cause(p.ctx))
 		p.serve()
 	}
-	return p.lost
+	return p.lost && !p.quiet()
 }
 
 // listen takes the messages of a space until it is dropped. mu is held, as for all that follows.
@@ -183,7 +199,7 @@ func (p *Pull) listen(s *space) {
 // read takes those that there are.
 func (p *Pull) read(s *space) {
 	for slices.Contains(p.spaces, s) {
-		m, err := s.uffd.Next()
+		m, err := p.record.receive(s)
 		if err != nil {
 			if !errors.Is(err, unix.EAGAIN) {
 				p.end(fmt.Errorf("read its userfaultfd: %w", err))
@@ -191,14 +207,18 @@ func (p *Pull) read(s *space) {
 			return
 		}
 		if m.Event != sys.EventFork {
-			s.note(m)
+			if s.note(m); m.Event != sys.EventFault {
+				p.addEvent(s, m)
+			}
 			continue
 		}
 		child := newSpace(os.NewFile(uintptr(uint32(m.Args[0])), "userfaultfd"))
-		if err := p.keep(child); err != nil { // first of all: it runs by now
+		child.inherit(s)
+		p.spaces = append(p.spaces, child)
+		if err := p.keep(child); err != nil {
 			p.end(err)
 		}
-		child.inherit(s)
+		p.addEvent(s, m)
 		p.listen(child)
 		if p.sweep(); len(p.spaces) > maxSpaces {
 			p.end(fmt.Errorf("more than %d of its children are waiting for pages", maxSpaces))
@@ -207,11 +227,12 @@ func (p *Pull) read(s *space) {
 	}
 }
 
-// sweep drops the spaces that need nothing more, and reports whether all are.
+// sweep drops the spaces that need nothing more, and reports whether all are. Before Runs, a complete space stays,
+// so that the loan does too.
 func (p *Pull) sweep() bool {
 	p.spaces = slices.DeleteFunc(p.spaces, func(s *space) bool {
 		err := s.uffd.State() // a fork that is not told yet may lack more
-		done := errors.Is(err, unix.ESRCH) || err == nil && len(s.lacks) == 0 && !s.unknown
+		done := errors.Is(err, unix.ESRCH) || err == nil && p.runs && len(s.lacks) == 0 && !s.unknown
 		if done && s.box != nil {
 			s.box.Drop()
 		}
@@ -224,4 +245,7 @@ func (p *Pull) sweep() bool {
 }
 
 // drop closes the file of a space, which waits for its reader, which may wait for mu.
-func (p *Pull) drop(s *space) { p.closers.Go(func() { _ = s.file.Close() }) }
+func (p *Pull) drop(s *space) {
+	s.journal.close()
+	p.closers.Go(func() { _ = s.file.Close() })
+}

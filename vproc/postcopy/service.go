@@ -26,19 +26,20 @@ type Config struct {
 
 // Service is the loans and the pulls of a node.
 type Service struct {
-	c      Config
-	shelf  *keeper.Shelf
-	serves func() error // sys.ServesFaults
-	ctx    context.Context
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup
+	c       Config
+	shelf   *keeper.Shelf // spacesShelf
+	records *keeper.Shelf // pullsShelf
+	serves  func() error  // sys.ServesFaults
+	ctx     context.Context
+	cancel  context.CancelFunc
+	tasks   sync.WaitGroup
 
 	mu    sync.Mutex
 	loans map[Token]*Loan
 	pulls map[*Pull]bool
 }
 
-// New makes one, which must be closed. It cannot pull before Recover.
+// New makes one, which must be closed. It cannot lend or pull before Recover.
 func New(c Config) *Service {
 	s := &Service{c: c, serves: sync.OnceValue(sys.ServesFaults), loans: map[Token]*Loan{}, pulls: map[*Pull]bool{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())

@@ -18,6 +18,7 @@ type space struct {
 	uffd    sys.Userfault
 	file    *os.File    // the same
 	box     *keeper.Box // the same once more
+	journal *journal
 	lacks   pages
 	unknown bool // what it lacks is not known
 	windows []window
@@ -130,6 +131,13 @@ func (s *space) settle() error {
 	if err := s.uffd.State(); err != nil {
 		return err
 	}
+	s.journal.add(entry{Kind: entrySettled})
+	s.flatten()
+	return nil
+}
+
+// flatten keeps only the newest window at each address.
+func (s *space) flatten() {
 	s.windows = slices.DeleteFunc(s.windows, func(w window) bool { return w.from == vacated })
 	for _, w := range slices.Clone(s.windows) {
 		if w.move > 0 {
@@ -142,7 +150,6 @@ func (s *space) settle() error {
 		s.windows[i].move = 0
 	}
 	s.moves = 0
-	return nil
 }
 
 // lacking is the page of the old memory that belongs at an address, if that has not come.
@@ -174,9 +181,8 @@ func (s *space) fill(asked, answer chunk, data []byte) error {
 			}
 		}
 	}
-	for start, end := range asked.runs() {
-		s.lacks.remove(start, end)
-	}
+	s.lacks.removeChunk(asked)
+	s.journal.add(chunkEntry(entryArrived, asked))
 	return nil
 }
 

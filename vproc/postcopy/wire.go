@@ -71,8 +71,12 @@ func (p pages) add(c chunk) { p[c.At] |= c.Pages }
 
 func (p pages) remove(start, end uint64) {
 	for c := range chunksOf(start, end) {
-		if p[c.At] &^= c.Pages; p[c.At] == 0 {
-			delete(p, c.At)
-		}
+		p.removeChunk(c)
+	}
+}
+
+func (p pages) removeChunk(c chunk) {
+	if p[c.At] &^= c.Pages; p[c.At] == 0 {
+		delete(p, c.At)
 	}
 }
