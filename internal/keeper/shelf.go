@@ -30,7 +30,7 @@ type Box struct {
 }
 
 // MaxSet is how many files a set has.
-const MaxSet = 16
+const MaxSet = 20
 
 // NewShelf makes an empty one, which lasts as long as this process.
 func NewShelf() (*Shelf, error) {
@@ -56,9 +56,7 @@ func (c *Client) EachSet(name string, take func([]*os.File)) error {
 		for _, box := range slices.Concat(peek(old)...) {
 			sets := peek(box)
 			for ; len(sets) > 1; sets = sets[1:] { // the daemon died in Box.Replace
-				for _, f := range sets[0] {
-					_ = f.Close()
-				}
+				closeAll(sets[0])
 			}
 			if len(sets) > 0 {
 				take(sets[0])
