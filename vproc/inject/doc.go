@@ -8,6 +8,8 @@
 // Occupy is the alternative for a process that is about to be replaced by another. An occupied process executes many
 // calls at once, may lose all its memory, and dies with its tracer.
 //
+// Park makes either kind of process wait for the next tracer instead, which can then Recover it.
+//
 // Tracee provides the underlying ptrace requests, also to packages that wait for stops themselves.
 //
 // A Process may be used only from the locked OS thread that seized it, because the kernel identifies a tracer by
@@ -17,5 +19,5 @@
 // Only x86-64 programs with at most maxThreads threads are supported.
 //
 // The package must never write to memory that the program uses, except where the kernel would, or leave a thread
-// unable to continue without the tracer.
+// that is not parked unable to continue without the tracer.
 package inject

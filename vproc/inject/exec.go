@@ -28,7 +28,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 	err := t.run(&b, func() (err error) {
 		if err = t.oneByOne(&b); err == nil {
 			t.Registers, err = t.tracee().Registers()
-			t.Mask, done = ^uint64(0), true
+			t.Mask, p.parkAt, done = ^uint64(0), 0, true
 		}
 		return err
 	})
@@ -53,12 +53,13 @@ func (p *Process) Reopen() (err error) {
 // Detach lets the program of Exec run. All its signals are blocked.
 func (p *Process) Detach() error { return unix.PtraceDetach(p.PID) }
 
-// Give makes files of this process the first descriptors of one of root that has none.
+// Give replaces all descriptors of a root process with files of this process. It does nothing without files.
 func (p *Process) Give(files []*os.File) error {
 	if len(files) == 0 {
 		return nil
 	}
 	var b Batch
+	b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
 	b.Call("pidfd_open", unix.SYS_PIDFD_OPEN, os.Getpid(), 0)
 	b.Call("dup3", unix.SYS_DUP3, 0, len(files), 0)
 	b.Call("close", unix.SYS_CLOSE, 0)

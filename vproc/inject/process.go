@@ -32,6 +32,9 @@ type Process struct {
 	covered  []byte // what was there
 	scratch  uint64 // memory for arguments; 0: none yet
 	room     int    // its bytes
+
+	parkAt    uint64 // the offset in the trampoline at which parked threads wait; 0 if the process is not parked
+	limitsSet bool   // Release must not shorten the time limits of interrupted calls
 }
 
 // Seize stops a process. If one of its threads does not stop before ctx ends, it is let go only when the calling
@@ -145,14 +148,19 @@ func (p *Process) open() (err error) {
 		if _, err := fmt.Sscanf(string(line), "%x-%x", &start, &end); err != nil {
 			return err
 		}
-		covered := make([]byte, trampolineSize)
-		if _, err := p.Memory.ReadAt(covered, int64(end-trampolineSize)); err != nil {
-			return err
-		}
-		p.code, p.covered = end-trampolineSize, covered
-		return nil
+		return p.placeTrampoline(end)
 	}
 	return errors.New("it has no vDSO")
+}
+
+// placeTrampoline reserves the end of the vDSO for the trampoline.
+func (p *Process) placeTrampoline(vdso uint64) error {
+	covered := make([]byte, trampolineSize)
+	if _, err := p.Memory.ReadAt(covered, int64(vdso-trampolineSize)); err != nil {
+		return err
+	}
+	p.code, p.covered = vdso-trampolineSize, covered
+	return nil
 }
 
 func openMemory(pid int) (*os.File, error) {
@@ -170,7 +178,7 @@ func (p *Process) File(fd int) (int, error) {
 
 // Tidy removes from the memory what calls have needed.
 func (p *Process) Tidy() error {
-	if err := p.dropScratch(); err != nil || p.covered == nil {
+	if err := p.dropScratch(); err != nil || p.covered == nil || p.parkAt != 0 {
 		return err
 	}
 	_, err := p.Memory.WriteAt(p.covered, int64(p.code))
@@ -182,9 +190,9 @@ func (p *Process) Release() error {
 	if p.occupied { // the last call takes its own instruction away
 		p.scratch, p.room = p.code, WorkshopSize
 	}
-	err := p.Tidy()
+	err := cmp.Or(p.Unpark(), p.Tidy())
 	for _, t := range p.Threads {
-		if p.covered != nil {
+		if p.covered != nil && !p.limitsSet {
 			t.shorten(p.code+trampolineSize, time.Since(p.Stopped))
 		}
 		err = cmp.Or(err, t.store(), unix.PtraceDetach(t.TID))

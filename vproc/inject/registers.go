@@ -95,6 +95,6 @@ func trampoline(at uint64, r Registers, mask uint64) []byte {
 	load(ax, r.AX, cx, r.CX, dx, r.DX, si, r.SI, di, r.DI, 8, r.R8, 9, r.R9, 10, r.R10, 11, r.R11)
 	// JMP to the address that follows
 	code = binary.LittleEndian.AppendUint64(append(code, 0xff, 0x25, 0, 0, 0, 0), r.IP)
-	code = append(code, make([]byte, trampolineSize-8-len(code))...)
+	code = append(append(code, make([]byte, int(parkOffset)-len(code))...), parkCode...)
 	return binary.LittleEndian.AppendUint64(code, mask)
 }

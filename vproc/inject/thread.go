@@ -160,12 +160,14 @@ func (t *Thread) store() error {
 	if !t.Registers.Is64Bit() { // it was not touched
 		return nil
 	}
-	return cmp.Or(t.tracee().SetMask(t.Mask), t.tracee().SetRegisters(t.Registers))
+	r, mask := t.untraced()
+	return cmp.Or(t.tracee().SetMask(mask), t.tracee().SetRegisters(r))
 }
 
 // diverted calls f, in which the thread may make calls.
 func (t *Thread) diverted(f func() error) error {
-	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, t.Registers.resumed(), t.Mask), int64(t.p.code)); err != nil {
+	r, mask := t.untraced()
+	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, r.resumed(), mask), int64(t.p.code)); err != nil {
 		return fmt.Errorf("write to the vDSO: %w", err)
 	}
 	err := cmp.Or(t.tracee().SetRegisters(t.Registers.Calling(t.p.code, unix.SYS_GETPID, [6]uint64{})),

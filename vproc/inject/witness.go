@@ -16,7 +16,7 @@ func (t *Thread) Witness(nr int, args ...any) (value int64, err error) {
 	var b Batch
 	c, made, options := b.Try(nr, args...), false, 0
 	if t.p.occupied {
-		options = occupied
+		options = t.p.occupiedOptions()
 	}
 	err = t.run(&b, func() (err error) {
 		if err := t.tracee().SetOptionsUnfiltered(options | unix.PTRACE_O_TRACEEXIT); err != nil {

@@ -14,8 +14,6 @@ const (
 	// WorkshopSize is how many bytes of the address space Occupy takes.
 	WorkshopSize = 64 << 20
 	codeSize     = 4096
-	// occupied are the options of a process that cannot go on without its tracer.
-	occupied = unix.PTRACE_O_EXITKILL | unix.PTRACE_O_TRACECLONE
 )
 
 // loop makes the calls at BX, each an order, until one has a negative number, or fails and must not.
@@ -32,10 +30,19 @@ const loop = "" +
 // An order is the number of a call, its arguments, whether it is needed, and its result.
 const orderWords = 9
 
-// Occupy is for a process that is to become another one, and ends if its tracer does before Release. Calls need
-// nothing of its memory from now on but a workshop at an address.
+// occupiedOptions returns the ptrace options of an occupied process.
+func (p *Process) occupiedOptions() int {
+	if p.parkAt != 0 {
+		return unix.PTRACE_O_TRACECLONE
+	}
+	return unix.PTRACE_O_EXITKILL | unix.PTRACE_O_TRACECLONE
+}
+
+// Occupy prepares a process to become another one. From now on, calls need none of its memory except a workshop at the
+// given address. The process dies with its tracer before Release, unless it is parked. In that case the caller must
+// later reset the action of SIGTRAP and call Vacate.
 func (p *Process) Occupy(at uint64) error {
-	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(occupied), p.dropScratch()); err != nil {
+	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(p.occupiedOptions()), p.dropScratch()); err != nil {
 		return err
 	}
 	var b Batch
@@ -45,8 +52,15 @@ func (p *Process) Occupy(at uint64) error {
 	if err := cmp.Or(p.Main().Run(&b), p.Tidy()); err != nil {
 		return err
 	}
+	vdso, covered := p.code, p.covered
 	p.occupied, p.code, p.covered, p.scratch, p.room = true, at, nil, at+codeSize, WorkshopSize-codeSize
-	_, err := p.Memory.WriteAt([]byte(loop), int64(at+trampolineSize))
+	if _, err := p.Memory.WriteAt([]byte(loop), int64(at+trampolineSize)); err != nil || p.parkAt == 0 {
+		return err
+	}
+	if err := p.catchTrap(); err != nil {
+		return err
+	}
+	_, err := p.Memory.WriteAt(covered, int64(vdso)) // the thread now waits in the workshop
 	return err
 }
 
@@ -76,7 +90,7 @@ func (t *Thread) Hurry(b *Batch) error {
 
 func (t *Thread) runLoop(orders uint64) error {
 	r := t.Registers.Calling(t.p.code+trampolineSize, 0, [6]uint64{})
-	r.BX = orders
+	r.BX, r.SP = orders, t.p.code+WorkshopSize // the stack is for catchTrap
 	if err := cmp.Or(t.tracee().SetRegisters(r), t.tracee().SetMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
 		return err
 	}

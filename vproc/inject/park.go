@@ -1,0 +1,124 @@
+package inject
+
+import (
+	"cmp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// A parked process does not run its program if the tracer dies. Its threads wait in parkCode, which is part of every
+// trampoline, with all signals blocked. Unlike SIGSTOP, this is invisible to the parent and SIGCONT does not end it.
+const (
+	parkCode   = "\xb8\x22\x00\x00\x00\x0f\x05\xeb\xfe" // MOVL $SYS_pause, AX; SYSCALL; spin: JMP spin
+	parkOffset = trampolineSize - 8 - uint64(len(parkCode))
+	spinOffset = trampolineSize - 8 - 2
+)
+
+// State is what the next tracer needs to resume a parked process.
+type State struct {
+	Covered []byte // the end of the vDSO
+	Threads []ThreadState
+}
+
+// ThreadState is the part of a State for one thread.
+type ThreadState struct {
+	TID       int
+	Registers Registers
+	Mask      uint64
+}
+
+// State returns the state with which the process would continue.
+func (p *Process) State() *State {
+	s := &State{Covered: p.covered}
+	for _, t := range p.Threads {
+		s.Threads = append(s.Threads, ThreadState{t.TID, t.Registers, t.Mask})
+	}
+	return s
+}
+
+// Park parks the process until Unpark, Release or Exec. Store its State first. filtered reports whether a seccomp
+// filter may forbid pause(2); the threads then spin while they have no tracer.
+func (p *Process) Park(filtered bool) error {
+	if p.parkAt = parkOffset; filtered {
+		p.parkAt = spinOffset
+	}
+	return p.storeAll()
+}
+
+// Unpark lets the program continue if the tracer dies. The State is then no longer needed.
+func (p *Process) Unpark() error {
+	if p.parkAt == 0 {
+		return nil
+	}
+	p.parkAt = 0
+	return p.storeAll()
+}
+
+// storeAll calls store for each thread, through the trampoline so that the registers and the mask change together.
+func (p *Process) storeAll() error {
+	for _, t := range p.Threads {
+		if err := t.diverted(func() error { return nil }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// untraced returns the registers and signal mask with which the thread continues if the tracer dies.
+func (t *Thread) untraced() (Registers, uint64) {
+	if t.p.parkAt == 0 {
+		return t.Registers, t.Mask
+	}
+	return t.Registers.Calling(t.p.code+t.p.parkAt, 0, [6]uint64{}), ^uint64(0)
+}
+
+func (t *Thread) inTrampoline() bool { return t.Registers.IP-t.p.code < trampolineSize }
+
+// Abandoned reports whether an earlier tracer has left a thread outside of the program, so that its Registers are
+// meaningless.
+func (p *Process) Abandoned() bool { return slices.ContainsFunc(p.Threads, (*Thread).inTrampoline) }
+
+// Recover takes over a process that an earlier tracer has parked. It reports whether all threads were still parked.
+// If not, the program has run, and only Unpark and Release may follow.
+func (p *Process) Recover(s *State) (parked bool) {
+	p.covered, p.parkAt, p.limitsSet = s.Covered, spinOffset, true
+	found := 0
+	for _, saved := range s.Threads {
+		if t := p.Thread(saved.TID); t != nil && t.inTrampoline() {
+			t.Registers, t.Mask = saved.Registers, saved.Mask
+			found++
+		}
+	}
+	return found == len(s.Threads)
+}
+
+// Vacate removes the workshop from an occupied process that is ready to run, and parks the process. vdso is the end of
+// its vDSO. Unless it was parked before Occupy, it still dies with its tracer until Unbind.
+func (p *Process) Vacate(vdso uint64, filtered bool) error {
+	workshop := p.code
+	if err := p.placeTrampoline(vdso); err != nil {
+		return err
+	}
+	p.occupied, p.limitsSet, p.scratch, p.room = false, true, workshop, WorkshopSize
+	if err := p.Park(filtered); err != nil {
+		return err
+	}
+	return p.dropScratch()
+}
+
+// Unbind lets the process outlive its tracer.
+func (p *Process) Unbind() (err error) {
+	for _, t := range p.Threads {
+		err = cmp.Or(err, t.tracee().SetOptionsUnfiltered(0))
+	}
+	return err
+}
+
+// catchTrap parks a thread that reaches the end of Hurry without a tracer.
+func (p *Process) catchTrap() error {
+	const restorer = 0x04000000 // SA_RESTORER, which x86-64 requires
+	var b Batch
+	b.Call("sigaction", unix.SYS_RT_SIGACTION, unix.SIGTRAP, b.Words(p.code+p.parkAt, restorer, 0, ^uint64(0)), 0, 8)
+	return p.Main().Run(&b)
+}
