@@ -45,11 +45,20 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 // the reading one counts.
 func (s *Snapshot) sharer(f *openFile) int {
 	for _, h := range s.others.files[f.link] {
-		if (s.keeper == nil || h.pid != s.keeper.PID()) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
+		if !s.isKeeper(h.pid) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
 			return h.pid
 		}
 	}
 	return 0
+}
+
+// isKeeper reports whether a process is the Keeper or, like a sys.Rescuer, shares its descriptor table.
+func (s *Snapshot) isKeeper(pid int) bool {
+	if s.keeper == nil {
+		return false
+	}
+	order, err := sys.Compare(pid, s.keeper.PID(), sys.KcmpFiles, 0, 0)
+	return err == nil && order == 0 || errors.Is(err, unix.ESRCH) // it has exited, and shares nothing
 }
 
 // reopenSteered makes these files while the process can still stay where it is.

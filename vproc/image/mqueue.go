@@ -95,12 +95,20 @@ func reopenQueue(r *Restorer, f *File) (int, error) {
 	return fd, nil
 }
 
-// ResumeNotifications registers a process again that is certain to run on this node, and has these files.
-func ResumeNotifications(p *inject.Process, files []*File) (err error) {
-	for _, f := range files {
+// Notifications returns the process's mq_notify(3) registrations.
+func (p *Process) Notifications() (registrations [][]byte) {
+	for _, f := range p.Files {
 		if f.Kind == kindQueue && len(f.Data) > 0 {
-			err = errors.Join(err, resumeNotification(p, f.Data))
+			registrations = append(registrations, f.Data)
 		}
+	}
+	return registrations
+}
+
+// ResumeNotifications restores the Notifications of a process that is certain to run on this node.
+func ResumeNotifications(p *inject.Process, registrations [][]byte) (err error) {
+	for _, r := range registrations {
+		err = errors.Join(err, resumeNotification(p, r))
 	}
 	return err
 }

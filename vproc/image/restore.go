@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -97,7 +98,7 @@ func (r *Restorer) Spool() error {
 	if err := cmp.Or(r.FitsOldTask(), checkMemory(size), r.checkZombies()); err != nil {
 		return err
 	}
-	f, err := sys.MemoryFile("ssi-image", 0, nil)
+	f, err := sys.MemoryFile("ssi-image", 0, r.in.head.Bytes())
 	if err != nil {
 		return err
 	}
@@ -108,8 +109,30 @@ func (r *Restorer) Spool() error {
 			return err
 		}
 	}
-	r.in.r = io.NewSectionReader(f, 0, math.MaxInt64)
+	r.in.r = io.NewSectionReader(f, int64(r.in.head.Len()), math.MaxInt64)
 	return nil
+}
+
+// Spooled returns the whole image after Spool. It is valid until Close.
+func (r *Restorer) Spooled() *os.File { return r.spool }
+
+// Repeatable reports whether a new Restorer can start over in the same task after an interrupted Restore. It cannot if
+// the process depends on state in the old Restorer, or if Restore has an effect that outlasts execve(2) and adds up.
+func (p *Process) Repeatable() bool {
+	const firstRealTime = 32
+	queued := func(info []byte) bool { return signalOf(info) >= firstRealTime }
+	return len(p.Set) == 0 && !slices.ContainsFunc(p.Files, (*File).hasMovingLocks) &&
+		!slices.ContainsFunc(p.Children, func(c *Child) bool { return c.Status != nil }) &&
+		!slices.ContainsFunc(slices.Concat(p.Pending, p.Threads[0].Pending), queued) && !p.filtered()
+}
+
+// Vacate calls inject.Process.Vacate after Restore.
+func (r *Restorer) Vacate() error {
+	i := slices.IndexFunc(r.Areas, func(a *Area) bool { return a.Kernels == "[vdso]" })
+	if i < 0 {
+		return fmt.Errorf("%w: the process has no vDSO", ErrDamaged)
+	}
+	return r.p.Vacate(r.Areas[i].End, r.filtered())
 }
 
 // Restore makes p the process; it runs after p.Release. After an error p must be killed. Its descriptors 0 to 2 take

@@ -70,6 +70,9 @@ type Leaving struct {
 
 // Take describes a process; filters is as for Unfit. The caller must close the result.
 func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
+	if p.Abandoned() {
+		return nil, fmt.Errorf("it has not yet recovered from an interrupted migration; %w", socket.ErrBusy)
+	}
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{},
 		openFiles: openFiles{others: l.Set.othersOf(p.PID)}, streams: l.Streams, keeper: l.Keeper,
 		precopy: l.Precopy, set: l.Set}

@@ -2,6 +2,7 @@ package image
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -90,6 +91,7 @@ type Reader struct {
 	r    io.Reader
 	sum  uint32
 	data []byte
+	head bytes.Buffer // what ReadHead has read
 }
 
 // ReadHead reads the description, and no byte more.
@@ -106,9 +108,11 @@ func ReadHead(from io.Reader) (*Reader, error) {
 		return nil, fmt.Errorf("the image has version %d, but this ssi supports only versions up to %d; upgrade ssi",
 			v, version)
 	}
-	r := &Reader{Process: &Process{}, r: from}
+	r := &Reader{Process: &Process{}}
+	r.head.Write(first[:])
+	r.r = io.TeeReader(from, &r.head)
 	h, data, err := r.record(maxHead)
-	if err != nil {
+	if r.r = from; err != nil {
 		return nil, err
 	}
 	if h.Of != ofProcess || proto.Unmarshal(data, r.Process) != nil || !r.Process.whole() {

@@ -61,6 +61,8 @@ type Coordinator struct {
 	c         CoordinatorConfig
 	active    rate.Shares     // counts the groups that are migrating away, by requester
 	migrating map[id.PID]bool // the processes in those groups
+
+	failures []*failure // oldest first
 }
 
 // NewCoordinator returns a Coordinator that works until ctx ends.
@@ -154,8 +156,13 @@ func (co *Coordinator) attemptAll(ctx context.Context, g group) error {
 	for _, m := range g {
 		m.Inode, _ = inodeOf(m.PID) // fails only if the process has exited
 		m.Guest = co.c.Places.Here(m.PID)
+		co.settleFailure(ctx, m)
 	}
-	return co.connectAndSubmit(ctx, g)
+	err := co.connectAndSubmit(ctx, g)
+	if err != nil {
+		co.noteFailures(g)
+	}
+	return err
 }
 
 // check completes an order, and makes the checks that are possible while the process runs.

@@ -24,13 +24,15 @@
 //	source.go, group.go, route.go            one process on the source; several; leaving home or another node
 //	target.go, group_target.go               one process on the target; several
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
+//	recover.go, recover_target.go            finishing a migration after a crash of rexecd
+//	pending.go                               waiting for the previous migration of a process
 //	ipc.go                                   SEM_UNDO adjustments and message queue notifications
 //
 // # Goroutines, locks and limits
 //
 // During a migration, each side has a thread for ptrace(2), and the target also has a reader goroutine. The node
-// daemon copies each stream with two goroutines. EngineConfig.Tasks owns those that finish post-copy and free old
-// memory.
+// daemon copies each stream with two goroutines. EngineConfig.Tasks owns those that finish post-copy or an
+// interrupted migration, and those that free old memory.
 //
 // The Lock in each configuration belongs to the daemon, and is never held while calling Host. The other locks are leaf
 // locks.

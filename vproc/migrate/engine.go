@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -23,7 +22,7 @@ type EngineConfig struct {
 	RunDir string
 	Host   Host
 	Log    *slog.Logger
-	Lock   sync.Locker      // guards the table of arriving groups
+	Lock   sync.Locker      // guards the tables of arriving groups and pending migrations
 	Tasks  *sync.WaitGroup  // owns the goroutines that outlive a connection
 	Notify func(msg []byte) // sends a control message to the node daemon, without blocking
 
@@ -41,29 +40,22 @@ type Engine struct {
 	steering *steer.Steering
 	pages    *pageService
 	groups   map[string]*targetGroup // by image.Process.Set
+
+	shelf       *keeper.Shelf  // nil before Recover
+	interrupted []*interrupted // from Recover until they are resumed
+	pending     map[*pending]bool
 }
 
-// NewEngine returns an Engine that works until ctx ends. It reactivates the sockets that a previous rexecd was
-// migrating. To shut it down, call Disconnect, wait for c.Tasks, and call Close.
+// NewEngine returns an Engine that works until ctx ends. To shut it down, call Disconnect, wait for c.Tasks, and call
+// Close.
 func NewEngine(ctx context.Context, c EngineConfig) *Engine {
-	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}}
+	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{}}
 	e.pages = newPageService(e)
 	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
 		c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
 	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
 		HostsDir: filepath.Join(c.RunDir, "socket-hosts"), OutageWithin: c.OutageWithin})
-	if err := e.steering.Revive(); err != nil {
-		e.log.Error("cannot recover the sockets of an interrupted migration", "op", "migrate", "err", err)
-	}
 	return e
-}
-
-// Recover takes over the sockets and post-copy state that a previous rexecd left in the file descriptor store.
-func (eng *Engine) Recover(keep *keeper.Client) error {
-	if err := errors.Join(eng.steering.Recover(keep), eng.steering.ReportLostGuests()); err != nil {
-		eng.log.Error("cannot recover the migrated sockets of the previous rexecd", "op", "migrate", "err", err)
-	}
-	return eng.pages.Recover(keep)
 }
 
 // Serve serves a connection from the node daemon. If its type is unrelated to migration, Serve returns false and

@@ -1,6 +1,8 @@
 package migrate
 
 import (
+	"os"
+
 	"ssi/internal/id"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
@@ -14,6 +16,9 @@ type Host interface {
 	// Admit registers the command that an arriving process will become. The caller must close it. Admit returns
 	// neither a command nor a failure if the session token is already in use.
 	Admit(home id.Node, req *protocol.Request) (Incoming, *protocol.Failure)
+	// Readmit is like Admit for a migration that a crash has interrupted. req is nil unless this is the home node.
+	// Readmit returns nil if the command is lost.
+	Readmit(token [protocol.TokenSize]byte, req *protocol.Request) Incoming
 	// ExecSurrogate turns a frozen process on its home node into a surrogate. On error the process is unchanged.
 	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
 	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte),
@@ -35,8 +40,6 @@ type Outgoing interface {
 	Request(token [protocol.TokenSize]byte) (*protocol.Request, error)
 	// User returns the user and group that started the command.
 	User() (uid, gid uint32)
-	// BeginCommit records that a restarted rexecd can no longer abort the migration.
-	BeginCommit()
 	// Commit ends the frozen process or makes it an intermediate surrogate. On error the process is unchanged.
 	// inGroup reports whether another process migrates with it.
 	Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,
@@ -53,6 +56,8 @@ type Incoming interface {
 
 	// ForwardChildSignals makes signals sent through the process's pidfds reach its remote children.
 	ForwardChildSignals(dump *image.Process) error
+	// Recoverable reports whether the next rexecd could take over the command and its relatives.
+	Recoverable(dump *image.Process) bool
 	// Signal delivers the signal in the payload of a KindInfo frame.
 	Signal(data []byte)
 	// Serve serves the link to the caller after the commit, until the link ends. awaitSignals must block until there
@@ -72,6 +77,8 @@ type GuestProcess interface {
 	Create(dump *image.Process, restore func(*inject.Process) error) error
 	// AdoptChildren watches the children that are already here, and ends the mirrors of those that have exited.
 	AdoptChildren(children []*image.Child)
+	// StoreCommand stores the command for the next rexecd. Otherwise Serve does that.
+	StoreCommand()
 	// Publish announces, after the commit, that the process runs on this node.
 	Publish()
 	// Abandon ends a copy that will never run. group lists the PIDs of its migration group.
@@ -84,9 +91,12 @@ type HomeProcess interface {
 	PrepareSurrogate(dump *image.Process) (cleanup func(), err error)
 	// InspectSurrogate stops the prepared surrogate while it calls f on the thread that traces it.
 	InspectSurrogate(f func()) error
-	// ReplaceSurrogate irreversibly turns the surrogate into an idle root process, and calls restore as Create does.
-	// On error the process is killed.
-	ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error
+	// ReleaseSurrogate ends the surrogate's caller. It returns the standard streams if rexecd held them for that
+	// caller. They are valid until done is called.
+	ReleaseSurrogate() (streams []*os.File, done func())
+	// ReplaceSurrogate irreversibly turns the released surrogate into an idle root process with those streams, and
+	// calls restore as Create does. On error the process is killed.
+	ReplaceSurrogate(children []*image.Child, streams []*os.File, restore func(*inject.Process) error) error
 }
 
 // Outcome tells the target whether the source has committed. The answer can come from the migration stream, from a

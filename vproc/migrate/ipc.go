@@ -7,10 +7,9 @@ import (
 	"ssi/vproc/inject"
 )
 
-// resumeIPC restores the SEM_UNDO adjustments and message queue notifications that iod kept for a process. files are
-// the files that migrated with it.
-func (eng *Engine) resumeIPC(p *inject.Process, files []*image.File) {
-	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
+// resumeIPC restores the SEM_UNDO adjustments and message queue notifications that iod kept for a process.
+func (eng *Engine) resumeIPC(p *inject.Process, notifications [][]byte) {
+	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, notifications)); err != nil {
 		eng.log.Warn("cannot restore SEM_UNDO adjustments or message queue notifications",
 			"op", "migrate", "pid", p.PID, "err", err)
 	}

@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"slices"
 	"time"
 
 	"ssi/internal/retry"
 	"ssi/internal/sys"
-	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/rexec/protocol"
@@ -79,8 +79,8 @@ func (g group) migrateFrozen(eng *Engine) error {
 		return nil
 	}
 	for _, m := range g {
-		if r, guest := m.route.(*guestRoute); guest {
-			r.cmd.BeginCommit()
+		if m.record != nil {
+			eng.checkStored(m.files.Store())
 		}
 		defer m.holdMemory(m.p)()
 	}
@@ -123,6 +123,9 @@ func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, 
 	requests = make([]*protocol.Request, len(g))
 	for i, m := range g {
 		if m.route, err = eng.chooseRoute(m); err == nil {
+			err = m.park(eng)
+		}
+		if err == nil {
 			requests[i], err = m.route.dumpCommand(set)
 		}
 		if err != nil {
@@ -169,9 +172,7 @@ func (t *target) restoreGuest(in *image.Reader) error {
 			t.cmd.Abandon(p, in.Process.Members)
 			return err
 		}
-		t.cmd.Publish()
-		t.End(true)
-		return p.Release()
+		return t.run(p)
 	})
 }
 
@@ -192,12 +193,14 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 			return err
 		}
 	}
-	err = r.Restore(p)
+	if err = r.Restore(p); err == nil && t.beginRecord(r.Process) {
+		err = t.storeCopy(r, p)
+	}
 	if r.Close(); err != nil {
 		return err
 	}
 	if err = t.awaitCommit(); err == nil {
-		t.engine.resumeIPC(p, r.Files)
+		t.engine.resumeIPC(p, r.Notifications())
 	}
 	return err
 }
@@ -218,20 +221,61 @@ func (t *target) restoreHome(in *image.Reader) error {
 	if err := r.Spool(); err != nil {
 		return err
 	}
+	t.storeImage(r)
 	if err := t.awaitCommit(); err != nil {
 		return err
 	}
 	t.awaitTurn()
-	return t.cmd.ReplaceSurrogate(r.Children, func(p *inject.Process) error {
-		if err := r.Restore(p); err != nil {
+	return t.replaceSurrogate(r.Process, r.Spooled(), nil, func() (*image.Restorer, error) { return r, nil })
+}
+
+// replaceSurrogate restores a process on its home node and resumes it. streams replace those of a caller that has
+// already ended.
+func (t *target) replaceSurrogate(dump *image.Process, spool *os.File, streams []*os.File,
+	prepare func() (*image.Restorer, error)) error {
+	held, done := t.cmd.ReleaseSurrogate()
+	defer done()
+	if held != nil {
+		streams = held
+	}
+	stored := t.updateRecord(append([]*os.File{spool}, streams...)...)
+	return t.cmd.ReplaceSurrogate(dump.Children, streams, func(p *inject.Process) error {
+		r, err := prepare()
+		if err == nil {
+			err = t.restoreCommitted(r, p, stored)
+		}
+		if err != nil {
 			p.Kill()
 			return err
 		}
-		r.Close()
-		t.engine.resumeIPC(p, r.Files)
-		t.End(true)
-		return p.Release()
+		t.engine.resumeIPC(p, dump.Notifications())
+		return t.run(p)
 	})
+}
+
+// restoreCommitted restores a process on its home node, and closes r. If its image is stored, it outlives a crash.
+func (t *target) restoreCommitted(r *image.Restorer, p *inject.Process, stored bool) error {
+	defer r.Close()
+	if !stored {
+		return r.Restore(p)
+	}
+	if err := p.Park(false); err != nil {
+		return err
+	}
+	if err := r.Restore(p); err != nil {
+		return err
+	}
+	return t.storeCopy(r, p)
+}
+
+// run resumes the copy after the commit.
+func (t *target) run(p *inject.Process) error {
+	if !t.atHome {
+		t.cmd.Publish()
+	}
+	t.End(true)
+	t.pull.Runs()
+	return release(p, t.record)
 }
 
 var errAborted = errors.New("the source aborted the migration")
@@ -239,9 +283,14 @@ var errAborted = errors.New("the source aborted the migration")
 // awaitCommit reports that the copy is ready, and waits until the source commits or aborts. A timeout never decides
 // this.
 func (t *target) awaitCommit() error {
-	query := protocol.Message(protocol.MsgCommitQuery, wire.Append(nil, t.query)...)
 	_, _ = t.stream.Write(protocol.Frame(frameReady)) // the frame may arrive despite an error
+	t.ready.Store(true)
 	t.listening.Go(t.listen)
+	return t.awaitDecision()
+}
+
+// awaitDecision returns nil when the source has committed.
+func (t *target) awaitDecision() error {
 	for {
 		select {
 		case committed := <-t.cmd.Decision():
@@ -256,7 +305,7 @@ func (t *target) awaitCommit() error {
 			}
 			return t.cmd.Err()
 		case <-time.After(protocol.QueryInterval):
-			t.engine.c.Notify(query)
+			t.sendQuery()
 		}
 	}
 }
@@ -304,6 +353,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 	sent := make([]error, len(left))
 	for i, m := range left {
 		m.files.End(true)
+		m.record.Drop()
 		m.files, sent[i] = nil, m.route.resumeCopy()
 	}
 	for i, m := range left {
@@ -353,5 +403,5 @@ func (m *source) abort(cause error) error {
 	}
 	m.Call.refuse(p, cause)
 	m.result.Frozen = time.Since(m.began).Microseconds()
-	return p.Release()
+	return release(p, m.record)
 }

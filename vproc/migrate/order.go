@@ -114,6 +114,7 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 		defer m.hangUp()
 		m.result.PID, m.result.From, m.result.To = m.PID, eng.c.Node, m.To
 		m.pageService, results = eng.pages, append(results, &m.result)
+		eng.awaitPending(int32(m.PID))
 		m.awaitPull(eng.ctx, m.PID)
 	}
 	switch g.sort(); {
@@ -155,8 +156,7 @@ func readOrders(conn net.Conn) (g group, err error) {
 		if _ = file.Close(); err == nil {
 			m := &source{order: orders[i], interrupted: func() { _, _ = conn.Write(protocol.Frame(replyInterrupted)) },
 				leftHome: func(pid id.PID) {
-					_,
-						_ = conn.Write(protocol.Frame(replyLeftHome, wire.Append(nil, pid)...))
+					_, _ = conn.Write(protocol.Frame(replyLeftHome, wire.Append(nil, pid)...))
 				}}
 			m.setStream(stream)
 			g = append(g, m)

@@ -5,10 +5,12 @@ import (
 	"context"
 	"io"
 	"net"
+	"slices"
 
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/wire"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/surrogate"
 )
@@ -18,6 +20,11 @@ type CommitQuery struct {
 	Node    id.Node
 	Session protocol.Session // Inode is streamHeader.Inode
 	Guest   bool             // the source is not the home node
+}
+
+// sendQuery makes the node daemon call WasAborted.
+func (t *target) sendQuery() {
+	t.engine.c.Notify(protocol.Message(protocol.MsgCommitQuery, wire.Append(nil, t.query)...))
 }
 
 // WasAborted asks the source of a migration whether it was aborted. It returns false if there is no answer.
@@ -44,14 +51,67 @@ func (co *Coordinator) HandleDoubts(header []byte, conn net.Conn) {
 	}
 	answer, gone := byte(protocol.CallerAlive), protocol.CallerState(d.Session) == protocol.CallerGone
 	if gone && !d.Guest || isDetached(d.Session) && NotSurrogate(d.Session) ||
-		!d.Guest && isOtherSurrogate(d.Session) {
+		!d.Guest && isOtherSurrogate(d.Session) || co.wasAborted(d.Session.Token) {
 		answer = protocol.CallerGone
 	}
 	_, _ = protocol.TimeoutConn{Conn: conn}.Write([]byte{answer})
 }
 
+// maxFailures is the number of failed migrations that a Coordinator remembers.
+const maxFailures = 1024
+
+// failure is a migration that returned an error. Its target may not know yet whether it was committed.
+type failure struct {
+	protocol.Session
+	settled, aborted bool
+}
+
+func (co *Coordinator) noteFailures(g group) {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	for _, m := range g {
+		f := &failure{Session: protocol.Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode}}
+		co.failures = append(co.failures[max(len(co.failures)+1-maxFailures, 0):], f)
+	}
+}
+
+// settleFailure records whether the previous migration of a process was aborted, because /proc no longer shows that
+// once the next one has begun.
+func (co *Coordinator) settleFailure(ctx context.Context, m *source) {
+	f := co.findFailure(func(f *failure) bool { return !f.settled && f.Caller == int32(m.PID) && f.Inode == m.Inode })
+	if f == nil {
+		return
+	}
+	aborted := false
+	poll.Until(ctx, protocol.OpenTimeout, func() bool { // it may be parked until rexecd has restarted
+		aborted = isDetached(f.Session) && NotSurrogate(f.Session)
+		return aborted || hasLeft(f.Session)
+	})
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	f.settled, f.aborted = true, aborted
+}
+
+func (co *Coordinator) wasAborted(token [protocol.TokenSize]byte) bool {
+	return co.findFailure(func(f *failure) bool { return f.aborted && f.Token == token }) != nil
+}
+
+func (co *Coordinator) findFailure(match func(*failure) bool) *failure {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	if i := slices.IndexFunc(co.failures, match); i >= 0 {
+		return co.failures[i]
+	}
+	return nil
+}
+
+// hasLeft reports whether a process has exited or become a surrogate.
+func hasLeft(b protocol.Session) bool {
+	return protocol.CallerState(b) == protocol.CallerGone || surrogate.Is(int(b.Caller))
+}
+
 // NotSurrogate reports whether a process that is not being migrated is certainly not a surrogate. A killed rexecd may
-// have left it about to become one, with all signals blocked; see package inject.
+// have left it parked or about to become one, with all signals blocked; see package inject.
 func NotSurrogate(b protocol.Session) bool {
 	const allBlocked = "fffffffffffbfeff"
 	status, err := proc.File(int(b.Caller), "status")

@@ -13,6 +13,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
 	"ssi/internal/wire"
@@ -32,6 +33,7 @@ type source struct {
 	stream      protocol.TimeoutConn
 	lineage     []int32         // the ancestors, oldest first, then the process itself
 	p           *inject.Process // set while the process is frozen here
+	record      *keeper.Record  // set while it is parked
 	route       route
 	snapshot    *image.Snapshot
 	lateSignals [][]byte // see Snapshot.Later

@@ -163,6 +163,7 @@ func (eng *Engine) fork(m *source) (err error) {
 		defer func() { m.snapshot.Close() }()
 		if err = (group{m}).migrateFrozen(eng); err != nil {
 			m.files.End(false)
+			m.record.Drop()
 		}
 	}
 	if err != nil {

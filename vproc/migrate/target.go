@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/resume"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
@@ -35,9 +36,15 @@ type target struct {
 	group          *targetGroup   // nil for a single process
 	predecessors   []*target      // the earlier members of group
 	finished       chan struct{}  // closed when the process runs or never will
+	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
 	relayed        bool           // see Incoming.Serve
+
+	request protocol.Request
+	lacks   []uint32       // see Lacks
+	record  *keeper.Record // nil if the process cannot survive a crash yet
+	stored  storedMigration
 }
 
 // Package image looks for these interfaces at run time.
@@ -64,6 +71,14 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 		atHome: header.Home == eng.c.Node,
 		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
 	t.query.Session.Inode, req.Exact = header.Inode, header.Exact
+	t.request = *req
+	eng.awaitPending(t.pid)
+	done := eng.addPending(t.pid, func() {
+		if t.ready.Load() { // during pre-copy the answer would be that it was aborted
+			t.sendQuery()
+		}
+	})
+	defer done()
 	restore := t.restoreGuest
 	if t.atHome {
 		restore = t.restoreHome
@@ -86,6 +101,8 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	if err != nil {
 		t.cmd.Discard()
 		t.End(false)
+		t.record.Drop()
+		done()
 		kind := errno.Other
 		if errors.Is(err, standin.ErrEnded) {
 			kind = errno.Stale // the source takes a new snapshot
@@ -93,8 +110,8 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 		protocol.Refuse(conn, protocol.Failf(kind, eng.c.Node, "%w", err))
 		return
 	}
+	done()
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
-	t.pull.Runs()
 	t.cmd.Serve(t.relayed, t.listening.Wait)
 }
 
@@ -118,6 +135,7 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 
 // Lacks implements image.Move.
 func (t *target) Lacks(inodes []uint32) error {
+	t.lacks = inodes
 	_, err := t.stream.Write(protocol.Frame(frameNeedInodes, wire.Append(nil, inodes)...))
 	return err
 }

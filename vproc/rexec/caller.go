@@ -125,15 +125,16 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 	defer stopSignals()
 	var g sync.WaitGroup
 	ctx, cancel := context.WithCancelCause(ctx)
-	c.migration.ctx, c.migration.g, c.migration.in = ctx, &g, in
+	saved := c.saved.Migration()
+	c.migration.ctx, c.migration.g, c.migration.in, c.migration.home = ctx, &g, in, saved.Returning
 	if l, ok := c.conn.(resumableLink); ok { // first, because a recovered stream may have no room until it connects
-		c.migration.reconnector.Go(func() { c.keepConnected(ctx, l.Stream) })
+		c.connect(l.Stream, saved.Returning)
 	}
 	if c.term != nil {
 		c.syncForeground(false)
 		defer c.term.Restore()
 	}
-	paused := c.restorePause()
+	paused := c.restoreMigration(saved)
 	if c.tty != nil {
 		g.Go(func() { c.tty.Watch(c.done) })
 	}

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 )
@@ -51,7 +52,6 @@ type migrationState struct {
 	in          *stdio.Sender
 	reconnector sync.WaitGroup // the goroutine of keepConnected
 	unread      [][]byte       // input frames that the command returned
-	returning   bool           // receive's copy of home
 	end         chan func()    // ends pause, with a function to run before sending resumes; nil if not paused
 
 	home bool // the process is about to replace its surrogate; guarded by caller.wmu
@@ -81,8 +81,8 @@ func (c *caller) handleMigration(data []byte) bool {
 		c.saved.SetPaused(false, 0)
 		c.endPause()
 	default:
-		if ev.Type != eventMigrated { // see finishRelink
-			c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame, at least
+		if ev.Type&eventKeepLink != 0 { // see finishRelink
+			c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame
 		}
 		if ev.Type&eventKeepLink != 0 && c.hosted != nil {
 			c.hosted.forwardOldLink()
@@ -99,6 +99,7 @@ func (c *caller) handleMigration(data []byte) bool {
 // pause acknowledges eventBegin, and blocks all sending until the migration ends.
 func (c *caller) pause(try uint8, end <-chan func()) {
 	c.wmu.Lock()
+	defer c.resumeSending()
 	input := byte(stdio.InputLost)
 	if c.credit.Pause(true) {
 		input = stdio.InputIdle
@@ -109,19 +110,35 @@ func (c *caller) pause(try uint8, end <-chan func()) {
 	c.awaitMigration(c.link(), try, input, end)
 }
 
-// restorePause pauses the caller if the previous rexecd had. It must be called before receive and the senders start.
-// InputLost only prevents a migration to this node, which has failed with that rexecd anyway.
-func (c *caller) restorePause() (paused bool) {
-	paused, try := c.saved.Paused()
-	if !paused {
+// restoreMigration continues the previous rexecd's part in a migration, and reports whether senders will block
+// meanwhile. It must be called before receive and the senders start. InputLost only prevents a migration to this node
+// that has not begun.
+func (c *caller) restoreMigration(m persist.Migration) (blocks bool) {
+	if !m.Paused && len(m.Unsent) == 0 {
 		return false
 	}
 	source, end := c.link(), make(chan func(), 1)
-	c.migration.end = end
+	if m.Paused {
+		c.migration.end, c.migration.unread = end, m.Returned
+	}
 	c.wmu.Lock()
 	c.credit.Pause(true)
-	c.migration.g.Go(func() { c.awaitMigration(source, try, stdio.InputLost, end) })
+	c.migration.g.Go(func() {
+		defer c.resumeSending()
+		for _, b := range m.Unsent {
+			c.write(b)
+		}
+		if m.Paused {
+			c.awaitMigration(source, m.Attempt, stdio.InputLost, end)
+		}
+	})
 	return true
+}
+
+// resumeSending resumes c.credit and unlocks c.wmu.
+func (c *caller) resumeSending() {
+	c.credit.Pause(false)
+	c.wmu.Unlock()
 }
 
 // endPause lets a paused caller send on its current link again.
@@ -135,17 +152,15 @@ func (c *caller) endPause() {
 // noteUnsent prevents the recovery of a paused caller until done is called. It is for a signal or a child's event that
 // waits in memory for the end of the migration.
 func (c *caller) noteUnsent() (done func()) {
-	if paused, _ := c.saved.Paused(); !paused {
+	if !c.saved.Paused() {
 		return func() {}
 	}
 	c.saved.Record(func(p *protocol.Progress) { p.Busy++ })
 	return func() { c.saved.Record(func(p *protocol.Progress) { p.Busy-- }) }
 }
 
-// awaitMigration acknowledges an attempt and waits for its end. It then resumes c.credit and unlocks c.wmu.
+// awaitMigration acknowledges an attempt and waits for its end. c.wmu must be held.
 func (c *caller) awaitMigration(source link, try uint8, input byte, end <-chan func()) {
-	defer c.wmu.Unlock()
-	defer c.credit.Pause(false)
 	if c.hosted != nil {
 		_, _ = source.Write(protocol.Frame(protocol.KindMigrationAck, 1))
 	}
@@ -164,11 +179,11 @@ func (c *caller) awaitMigration(source link, try uint8, input byte, end <-chan f
 
 // relink replaces the link with one to the command's new node.
 func (c *caller) relink(ev migrationEvent) {
-	f, next := &c.migration, resumableLink{&resume.Stream{}}
+	f, next, home := &c.migration, resumableLink{&resume.Stream{}}, ev.Type == eventReturned
 	_ = c.link().Close()
 	f.reconnector.Wait()
 	if c.saved != nil {
-		c.saved.Relink(ev.Node, ev.Token)
+		c.saved.Relink(ev.Node, ev.Token, home)
 		next.Stream = c.saved.Stream()
 	}
 	f.mu.Lock()
@@ -181,45 +196,50 @@ func (c *caller) relink(ev migrationEvent) {
 	c.opened.Store(true)
 	c.credit.Rebase()
 	unread := f.unread
-	f.returning = ev.Type == eventReturned
-	busy := uint8(min(len(unread), 1))
-	c.self.record(func(p *protocol.Progress) { p.Busy += busy })
-	if ev.Type == eventReturned {
+	if home {
 		unread = nil
-		c.credit.Close()
-		f.in.Stop()
 	}
+	c.connect(next.Stream, home)
 	f.end <- func() {
-		f.home = ev.Type == eventReturned
+		f.home = home
 		for _, b := range unread {
 			c.write(b)
 		}
-		c.self.record(func(p *protocol.Progress) { p.Busy -= busy })
 	}
 	f.end, f.unread = nil, nil
+}
+
+// connect starts to keep a stream connected. If the process is returning home, connecting replaces the surrogate, so
+// the unread input is put back first.
+func (c *caller) connect(stream *resume.Stream, home bool) {
+	f := &c.migration
+	if home {
+		c.credit.Close()
+		f.in.Stop()
+	}
 	f.reconnector.Go(func() {
-		if ev.Type == eventReturned { // connecting replaces the surrogate, so put back the input first
+		if home {
 			select {
 			case <-f.in.Done:
 			case <-c.done:
 			}
 		}
-		c.keepConnected(f.ctx, next.Stream)
+		c.keepConnected(f.ctx, stream)
 	})
 }
 
-// finishRelink handles a report of a commit that the previous rexecd has left in the journal. A return home, or a
-// link for an output forwarder, cannot be completed.
+// finishRelink handles a report of a commit that the previous rexecd has left in the journal. It cannot pass the old
+// link to an output forwarder.
 func (j *journal) finishRelink() {
 	_, frame := j.state.Replay()
 	if len(frame) == 0 || !reportsCommit(protocol.Kind(frame[0]), frame[protocol.HeadSize:]) {
 		return
 	}
 	var ev migrationEvent
-	if wire.Decode(frame[protocol.HeadSize:], &ev); ev.Type != eventMigrated {
+	if wire.Decode(frame[protocol.HeadSize:], &ev); ev.Type&eventKeepLink != 0 {
 		j.record(func(p *protocol.Progress) { p.Migrating = true })
 	}
-	j.state.Relink(ev.Node, ev.Token)
+	j.state.Relink(ev.Node, ev.Token, ev.Type&^eventKeepLink == eventReturned)
 }
 
 // sendTerminalState sends the foreground state and window size to the command's new node.

@@ -59,8 +59,10 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 	if h.migration.home || h.abandoned.Load() {
 		return
 	}
-	h.record(func(p *protocol.Progress) { p.Busy++ })
-	defer h.record(func(p *protocol.Progress) { p.Busy-- })
+	if len(proc.Children(h.PID)) > 0 {
+		h.record(func(p *protocol.Progress) { p.Busy++ })
+		defer h.record(func(p *protocol.Progress) { p.Busy-- })
+	}
 	for _, pid := range gone {
 		// A mirror may have exited since the dump. Mirrors that a restart of rexecd has killed are not reported.
 		local := h.host.isHome(pid)

@@ -13,6 +13,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
@@ -138,7 +139,8 @@ func (r *commandRunner) noteArrival(parent int32) (done func()) {
 }
 
 // recoverCommands resumes the commands of the previous rexecd that have a usable journal, and hangs up the others.
-func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
+// It leaves the commands that are still arriving to migrationHost.Readmit.
+func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifecycle.Token) bool) (err error) {
 	if r.store, err = keeper.NewShelf(); err != nil {
 		return err
 	}
@@ -162,8 +164,10 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
 			stdio.CloseAll(set...)
 			return
 		}
-		commands, resumed[c.p.pid] = append(commands, c), true
-		if c.identity.PID != 0 && !c.journal.State().Exited {
+		if commands = append(commands, c); c.journal.State().Exited { // its PID may belong to a newer command
+			return
+		}
+		if resumed[c.p.pid] = true; c.identity.PID != 0 {
 			placed = append(placed, standin.Survivor{Place: c.identity, Children: c.family.Children})
 		}
 	})
@@ -186,6 +190,11 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client) (err error) {
 		r.procs.lease.expectRenewal(protocol.GraceTimeout)
 	}
 	for _, c := range commands {
+		if arriving(c.req.Session.Token) {
+			r.nodeLink.setPlaceholder(c.p.pid, c.p.alive())
+			r.procs.attach(c.p)
+			continue
+		}
 		c.restoreProcess()
 		r.tasks.Go(c.serveRecovered)
 	}
@@ -206,6 +215,9 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 	var info commandInfo
 	state := j.State()
 	err = json.Unmarshal(description, &info)
+	if state.Handover.Committed { // the process may still be parked
+		_ = newProcess(info.PID, j.Files()[persist.Pidfd]).send(unix.SIGKILL, 0)
+	}
 	starting := info.Identity.PID != 0 && !info.Migrated && state.Sent == 0
 	if starting && newProcess(info.PID, j.Files()[persist.Pidfd]).alive() && !r.c.Places.Started(info.PID) {
 		return nil, errNotStarted
@@ -253,6 +265,10 @@ func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.
 	c.running.Store(!state.Job.Stopped)
 	c.lastContinue.Store(uint32(state.Job.LastContinue))
 	c.background = state.Job.Background
+	if h := state.Handover; h.Committed {
+		c.migrating.Store(true)
+		c.migrated.Store(c.newHandover(h.Node, h.Token, j.Files()[persist.UnreadInput]))
+	}
 }
 
 // restoreProcess adds the process to the table, and makes up for the events that the previous rexecd did not report.
@@ -290,7 +306,7 @@ func (c *command) serveRecovered() {
 	if c.identity.PID != 0 && c.committed == nil && c.journal.State().Sent == 0 {
 		c.write(protocol.Frame(protocol.KindPlaced))
 	}
-	if c.journal.State().Migrating { // the process resumed when its tracer died
+	if c.journal.State().Migrating && c.migrated.Load() == nil {
 		c.announceMu.Lock()
 		c.others.Go(func() { // the write may block
 			defer c.announceMu.Unlock()

@@ -159,15 +159,17 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		_ = l.Close()
 		return err
 	}
-	if err := d.migrations.Recover(keep); err != nil {
-		d.log.Warn("cannot recover post-copy state; post-copy is unavailable or unsafe", "op", "migrate", "err", err)
+	resumeMigrations, err := d.migrations.Recover(keep)
+	if err != nil {
+		d.log.Error("cannot recover all migration state of the previous rexecd", "op", "migrate", "err", err)
 	}
-	if err := d.runner.recoverCommands(keep); err != nil {
+	if err := d.runner.recoverCommands(keep, d.migrations.Arriving); err != nil {
 		return errors.Join(err, l.Close())
 	}
 	if err := d.callers.recoverCallers(keep); err != nil {
 		return errors.Join(err, l.Close())
 	}
+	resumeMigrations()
 	keep.AddProbe(func(context.Context) { d.callers.lookup(0) }) // takes the lock that all components share
 	d.tasks.Go(func() {
 		for {

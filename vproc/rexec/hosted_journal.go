@@ -33,7 +33,7 @@ func (c *caller) recordFrame(k protocol.Kind, data []byte) {
 			p.Busy++
 		}
 		p.Node, p.Token, p.Opened = c.opts.Node, [protocol.TokenSize]byte(c.request.Token), c.opened.Load()
-		p.Migrating = len(c.migration.unread) > 0 || c.migration.returning
+		p.Migrating = false
 		p.Placed, p.Wanted = p.Placed || k == protocol.KindPlaced, p.Wanted || k == protocol.KindWanted
 		p.Window, p.Consumed, p.Base = c.credit.Counts()
 	})

@@ -17,15 +17,23 @@ import (
 	"ssi/vproc/standin"
 )
 
-func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err error) {
-	runner, pid := in.runner, in.req.Spec.Place.PID
+// openSurrogate sets in.p on the home node.
+func (in *incoming) openSurrogate() error {
+	pid := in.req.Spec.Place.PID
 	pidfd, err := in.req.Session.Open()
 	if err != nil || in.req.Session.Caller != pid {
-		return nil, fmt.Errorf("prepare the surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
+		return fmt.Errorf("prepare the surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
 	}
 	in.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
-	if err := runner.callers.checkCallerUnlocked(pid); err != nil {
-		return nil, err
+	return nil
+}
+
+func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err error) {
+	runner, pid := in.runner, in.req.Spec.Place.PID
+	if in.p == nil { // otherwise the previous rexecd has made these checks
+		if err := cmp.Or(in.openSurrogate(), runner.callers.checkCallerUnlocked(pid)); err != nil {
+			return nil, err
+		}
 	}
 	idle, remove, err := runner.programs.installIdle(int(pid))
 	if err != nil {
@@ -39,14 +47,26 @@ func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err e
 	return remove, nil
 }
 
-func (in *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error {
-	runner, pid := in.runner, in.p.pid
-	var streams []*os.File
-	if h := runner.callers.lookup(pid); h != nil && h.surrogate() != nil {
-		h.release()
-		defer h.drop()
-		streams = h.files[:]
+// hostedCaller returns the caller that rexecd runs for the surrogate, or nil.
+func (in *incoming) hostedCaller() *hostedCaller {
+	if h := in.runner.callers.lookup(in.p.pid); h != nil && h.surrogate() != nil {
+		return h
 	}
+	return nil
+}
+
+func (in *incoming) ReleaseSurrogate() (streams []*os.File, done func()) {
+	h := in.hostedCaller()
+	if h == nil {
+		return nil, func() {}
+	}
+	h.release()
+	return h.files[:], h.drop
+}
+
+func (in *incoming) ReplaceSurrogate(children []*image.Child, streams []*os.File,
+	restore func(*inject.Process) error) error {
+	runner, pid := in.runner, in.p.pid
 	err := sys.OnThread(func() error {
 		p, err := image.Seize(runner.ctx, int(pid), nil)
 		if err != nil {

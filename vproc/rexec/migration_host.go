@@ -63,3 +63,21 @@ func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incom
 	}
 	return &incoming{command: c}, nil
 }
+
+func (h migrationHost) Readmit(token [protocol.TokenSize]byte, req *protocol.Request) migrate.Incoming {
+	if req == nil {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if c := h.sessions.byToken.Lookup(token); c != nil {
+			return &incoming{command: c}
+		}
+		return nil
+	}
+	own := *req // the command changes its copy
+	in, _ := h.Admit(h.c.Node, &own)
+	if in != nil && in.(*incoming).openSurrogate() != nil {
+		in.Close()
+		return nil
+	}
+	return in
+}

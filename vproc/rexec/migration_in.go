@@ -70,6 +70,16 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	})
 }
 
+func (in *incoming) Recoverable(dump *image.Process) bool {
+	if in.from != 0 {
+		return in.intermediate == nil && in.locks.ended == nil
+	}
+	mirrored := func(c *image.Child) bool { return !in.runner.isHome(c.Pid) }
+	return in.hostedCaller() != nil && !slices.ContainsFunc(dump.Children, mirrored)
+}
+
+func (in *incoming) StoreCommand() { in.startJournal() }
+
 func (in *incoming) Publish() {
 	if in.intermediate != nil {
 		in.runner.intermediates.forget(in.intermediate, false)
@@ -100,6 +110,7 @@ func (in *incoming) AdoptChildren(children []*image.Child) {
 // Abandon ends a copy that will never run. If it has relatives here, it becomes an intermediate surrogate.
 func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	runner, pid := in.runner, in.identity.PID
+	in.journal.Drop()
 	needed := in.intermediate != nil ||
 		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
 	if needed && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
@@ -201,6 +212,7 @@ func (in *incoming) Discard() {
 	if in.from == 0 { // the process is the surrogate
 		return
 	}
+	defer in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Abandon
 	_ = in.p.send(unix.SIGKILL, 0)
 	select {
 	case <-in.p.events:
@@ -210,6 +222,7 @@ func (in *incoming) Discard() {
 
 func (in *incoming) Serve(relayed bool, awaitSignals func()) {
 	if in.from != 0 {
+		in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Publish
 		in.relayed = relayed
 		in.serve()
 		return
@@ -224,6 +237,9 @@ func (in *incoming) Close() {
 	_ = in.conn.Close()
 	in.runner.sessions.unbind(in.command)
 	in.runner.dismiss(in.command)
+	in.attachMu.Lock() // attaching reads the journal
+	defer in.attachMu.Unlock()
+	in.journal.Close()
 }
 
 // decide tells an arriving process whether the source has committed. The first answer counts.

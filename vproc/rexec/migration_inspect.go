@@ -6,7 +6,7 @@ import (
 )
 
 func (in *incoming) InspectSurrogate(f func()) error {
-	if h := in.runner.callers.lookup(in.p.pid); h != nil && h.surrogate() != nil {
+	if h := in.hostedCaller(); h != nil {
 		return h.surrogate().Inspect(f)
 	}
 	return sys.OnThread(func() error {

@@ -75,8 +75,12 @@ func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node
 	return nil
 }
 
-func (o *outgoing) BeginCommit() {
-	o.c.journal.Update(func(s *persist.State) { s.Abortable = false })
+func (c *command) newHandover(to id.Node, token [protocol.TokenSize]byte, stdin *os.File) *handover {
+	h := &handover{event: migrationEvent{Type: eventMigrated, Node: to, Token: token}, stdin: stdin}
+	if to == id.PID(c.identity.PID).Home() {
+		h.event.Type = eventReturned
+	}
+	return h
 }
 
 func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,
@@ -85,20 +89,19 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 	if !c.p.alive() || poll.Closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
 		return errors.New("it exited or lost its caller during the migration")
 	}
-	h := &handover{event: migrationEvent{Type: eventMigrated, Node: to, Token: token}, stdin: stdinOf(dump)}
-	if to == id.PID(pid).Home() {
-		h.event.Type = eventReturned
-	}
+	h := c.newHandover(to, token, stdinOf(dump))
 	// The copy believes that these children are alive. Only an intermediate surrogate can report a later exit.
 	reports := c.canKeepLink.Load() && (len(runner.intermediates.dependants(pid)) > 0 ||
 		slices.ContainsFunc(dump.Children, func(child *image.Child) bool {
 			return child.Status == nil && runner.isHome(child.Pid) && !inGroup(child.Pid)
 		}))
 	if !reports && !runner.intermediates.needed(pid, inGroup) {
+		c.journal.Commit(to, token, h.stdin)
 		c.migrated.Store(h) // from now on, the exit is reported as a migration
 		p.End()
 		return nil
 	}
+	c.journal.Update(func(s *persist.State) { s.Intermediate = true })
 	var reporter *command
 	if reports {
 		reporter = c
@@ -134,7 +137,7 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	c.runner.tasks.Go(func() { // the writes may block
 		c.announceMu.Lock()
 		defer c.announceMu.Unlock()
-		c.journal.Update(func(s *persist.State) { s.Migrating, s.Abortable, s.Attempt = true, true, try })
+		c.journal.Update(func(s *persist.State) { s.Migrating, s.Attempt = true, try })
 		c.write(protocol.Frame(protocol.KindMigration,
 			wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
 		if <-aborted {
@@ -156,7 +159,7 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 // announceAbort lets the caller send again. It is harmless if the caller is not paused. c.announceMu must be held.
 func (c *command) announceAbort() {
 	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
-	c.journal.Update(func(s *persist.State) { s.Migrating = false })
+	c.journal.Update(func(s *persist.State) { s.Migrating, s.Intermediate = false, false })
 }
 
 // streams identifies the pipes and terminal that connect the process to its caller.
@@ -226,6 +229,12 @@ func stdinOf(p *image.Process) *os.File {
 // and reports the new node.
 func (c *command) handOver(h *handover) {
 	keepLink := h.intermediateDone != nil || c.io.HeldOutputs() != 0 && c.io.Term == nil && c.canKeepLink.Load()
+	report := func() {
+		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
+	}
+	if sent := c.journal.State().Handover.Event; sent != 0 { // by the previous rexecd
+		keepLink, report = sent&eventKeepLink != 0, func() {}
+	}
 	if !keepLink {
 		c.io.EndTTY()
 	}
@@ -233,13 +242,13 @@ func (c *command) handOver(h *handover) {
 		c.io.ReturnInput(h.stdin)
 	}
 	if _ = h.stdin.Close(); !keepLink {
-		c.io.Close() // the process may return at once and need its session's terminal
-		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
+		c.io.CloseStreams() // the process may return at once and need its session's terminal
+		report()
 		close(c.exited)
 		return // without a deadline: the caller may need the event again after a hang; see resultTimeout
 	}
 	h.event.Type |= eventKeepLink
-	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
+	report()
 	if close(c.exited); h.intermediateDone != nil && !c.await(h.intermediateDone) {
 		c.runner.intermediates.exitedAtHome(c.identity.PID)
 		return

@@ -4,8 +4,6 @@ import (
 	"net/netip"
 
 	"golang.org/x/sys/unix"
-
-	"ssi/internal/sys"
 )
 
 // deaf makes a socket of TCP for an address that hears nothing.
@@ -30,17 +28,20 @@ func Placeholder(local, remote netip.AddrPort) (int, error) {
 	return r.fd, nil
 }
 
-// Replace takes its names from a mute connection, and calls f, which is to give them to another socket. What comes
-// between goes to a listener that hears nothing; without one the kernel would reset the connection.
-func Replace(old int, local netip.AddrPort, f func() error) error {
+// Guard returns a listener that hears nothing. It prevents resets while no socket has the addresses of a connection.
+func Guard(local netip.AddrPort) (int, error) {
 	guard := deaf(local)
-	defer func() { _ = unix.Close(guard.fd) }()
 	guard.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_ON)) // which lets it have a port that is in use
 	guard.do("bind to "+local.String(), func() error { return unix.Bind(guard.fd, SockaddrOf(local)) })
-	guard.do("listen", func() error { return unix.Listen(guard.fd, 1) })
-	guard.do("disconnect", func() error { return sys.Disconnect(old) })
-	if guard.err != nil {
-		return guard.err
+	if guard.do("listen", func() error { return unix.Listen(guard.fd, 1) }); guard.err != nil {
+		_ = unix.Close(guard.fd)
+		return -1, guard.err
 	}
-	return f()
+	return guard.fd, nil
+}
+
+// IsRestored reports whether a connection that has not been started comes from Make rather than from Placeholder.
+func IsRestored(fd int) bool {
+	free, _ := unix.GetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND)
+	return free != 0
 }

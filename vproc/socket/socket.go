@@ -116,6 +116,30 @@ func (s *State) Start(fd int) (err error) {
 	return cmp.Or(err, SetOptions(fd, s.Options))
 }
 
+// Remainder returns s without the parts that only Make needs.
+func (s *State) Remainder() *State {
+	rest := &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Remote: s.Remote, Options: s.Options,
+		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended}
+	if c := s.Connection; c != nil {
+		rest.Connection = &Connection{Written: c.Written[c.Sent:], WrittenAt: c.WrittenAt + c.Sent,
+			WriteShut: c.WriteShut}
+	}
+	return rest
+}
+
+// Suspend prepares for another Start after one that may have been interrupted. The program must not have used the
+// socket.
+func (s *State) Suspend(fd int) error {
+	c, r := s.Connection, &repair{fd: fd}
+	if c == nil {
+		return nil
+	}
+	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_ON))
+	_, end := r.peek(sendQueue, 0)
+	c.Sent = min(end-c.WrittenAt, uint32(len(c.Written)))
+	return r.err
+}
+
 // AddrOf is the address of IP in a name, or none.
 func AddrOf(name unix.Sockaddr) netip.AddrPort {
 	switch a := name.(type) {

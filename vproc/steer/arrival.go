@@ -2,13 +2,14 @@ package steer
 
 import (
 	"errors"
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/id"
-	"ssi/internal/sys"
+	"ssi/internal/keeper"
 	"ssi/vproc/served"
 	"ssi/vproc/socket"
 )
@@ -23,6 +24,9 @@ type Arrival struct {
 	files   []*served.File
 
 	forwarders []*forwarder
+
+	record    *keeper.Record // see Store
+	recovered []int          // the stored sockets that Reopen has yet to return
 }
 
 // arriving is a socket of IP.
@@ -41,6 +45,11 @@ func (s *Steering) Arrive(uid uint32) *Arrival {
 
 // Reopen makes the file that Departure.Take has described, which does nothing before End. The caller closes it.
 func (a *Arrival) Reopen(description []byte) (int, error) {
+	if len(a.recovered) > 0 {
+		fd := a.recovered[0]
+		a.recovered = a.recovered[1:]
+		return dup(fd)
+	}
 	var f File
 	if proto.Unmarshal(description, &f) != nil || f.Socket == nil {
 		return -1, errors.New("the socket description is damaged")
@@ -119,21 +128,29 @@ func (a *Arrival) comeHome(in *arriving) (err error) {
 		return errors.New("this node owns the socket's address, but has released it")
 	}
 	r.moving, in.route = true, r
-	if !in.flow.connection() {
-		return sys.Control(r.holder, func(fd int) error { in.fd, err = dup(fd); return err })
-	}
-	if r.holder == nil {
+	switch {
+	case !in.flow.connection():
+		in.fd, err = dupFile(r.holder)
+		return err
+	case r.holder == nil:
 		return in.make(nil)
 	}
-	return sys.Control(r.holder, func(old int) error {
-		return socket.Replace(old, in.flow.Local.addrPort(), func() error {
-			if err = in.make(nil); err != nil {
-				_ = unix.Close(in.fd)
-				s.setHolder(r, nil)
-				in.fd, _ = -1, s.place(in.flow, r)
-			}
+	old, err := dupFile(r.holder)
+	if err != nil {
+		return err
+	}
+	return s.replace(in.flow, r, old, func() error {
+		holder, err := -1, in.make(nil)
+		if err == nil {
+			holder, err = dup(in.fd)
+		}
+		if err != nil {
+			_ = unix.Close(in.fd)
+			in.fd, _ = -1, s.place(in.flow, r)
 			return err
-		})
+		}
+		s.setHolder(r, os.NewFile(uintptr(holder), "placeholder"))
+		return nil
 	})
 }
 
@@ -141,6 +158,9 @@ func (a *Arrival) comeHome(in *arriving) (err error) {
 func (a *Arrival) End(runs bool) {
 	s := a.s
 	s.mu.Lock()
+	if !runs { // first, because stayAway disconnects the stored sockets
+		a.record.Drop()
+	}
 	var home []*route
 	for _, in := range a.sockets {
 		switch {
@@ -164,7 +184,9 @@ func (a *Arrival) End(runs bool) {
 	s.welcome(home)
 	for _, g := range a.guests {
 		g.moves--
+		s.warnLost(g.storeReleased())
 	}
+	a.record.Drop()
 	s.mu.Unlock()
 	for _, r := range a.relays {
 		if runs {

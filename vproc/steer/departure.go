@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -34,6 +35,8 @@ type Departure struct {
 
 	forwarders []*forwarder      // which are halted
 	kept       []func(left bool) // each serves a socket that stays, and closes it
+
+	record *keeper.Record // see Store
 }
 
 // leaving is a socket of IP.
@@ -226,7 +229,6 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 func (d *Departure) End(left bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
-	defer s.c.Leaving.Drop(int32(d.pid))
 	for _, r := range d.relays {
 		if left == (r.inode == 0) {
 			s.start(r)
@@ -266,15 +268,24 @@ func (d *Departure) End(left bool) {
 	if s.raw != nil {
 		s.narrow()
 	}
+	for _, g := range s.guests {
+		s.warnLost(g.storeReleased())
+	}
+	s.c.Leaving.Drop(int32(d.pid))
+	d.record.Drop()
 }
 
-// Revive lets the sockets hear again whose departure an earlier Steering has not ended, because it was killed. It is
-// called once, before Depart.
-func (s *Steering) Revive() error {
+// revive lets the sockets of interrupted departures receive again. It omits those that were stored, because they may
+// have been committed.
+func (s *Steering) revive(stored map[int]*Departure) error {
 	if err := os.MkdirAll(s.c.Leaving.Dir, 0o700); err != nil {
 		return err
 	}
 	return s.c.Leaving.Each(func(pid int32, pidfd *os.File, _ string) {
+		defer func() { _ = pidfd.Close() }()
+		if stored[int(pid)] != nil {
+			return
+		}
 		fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
 		for _, fd := range fds {
 			if own, err := unix.PidfdGetfd(int(pidfd.Fd()), fd, 0); err == nil {
@@ -282,7 +293,6 @@ func (s *Steering) Revive() error {
 				_ = unix.Close(own)
 			}
 		}
-		_ = pidfd.Close()
 		s.c.Leaving.Drop(pid)
 	})
 }

@@ -18,6 +18,7 @@
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	guest.go, netns.go              claims and queued packets; the network namespace
 //	recover.go, *_records.go        taking over or releasing the sockets of a crashed daemon
+//	transit.go                      the same for sockets whose migration it was committing
 //	relay.go, substitute.go         copying data; substitutes for files that stay behind
 //	pipe.go                         the messages of a pipe relay
 //	files.go                        regular files

@@ -32,9 +32,11 @@ const (
 // guest is all sockets of one owner that live here. Steering.mu guards what changes.
 type guest struct {
 	*netns
-	owner  id.Node
-	urgent chan struct{} // of capacity 1: a report is wanted
-	box    *keeper.Box   // see storeGuest; may be nil
+	owner       id.Node
+	urgent      chan struct{} // of capacity 1: a report is wanted
+	box         *keeper.Box   // see storeGuest; may be nil
+	label       *os.File      // the memory file in box
+	hasReleased bool          // label lists some sockets
 
 	tunnel   *tunnel        // what is sent waits in it until it is connected
 	marks    map[flow]*mark // sockets that are not simply here
@@ -147,6 +149,7 @@ func (s *Steering) report(g *guest) bool {
 		claims = append(claims, f)
 	}
 	released := g.released(time.Now())
+	s.warnLost(g.storeReleased())
 	g.claimed, g.lost = here, map[flow]bool{}
 	if g.connected() {
 		g.tunnel.sendFlows(frameRelease, released)
@@ -167,17 +170,21 @@ func (s *Steering) report(g *guest) bool {
 		}
 		if delete(s.guests, g.owner); g.box != nil {
 			g.box.Drop()
+			_ = g.label.Close()
 		}
 		return false
 	}
 	return true
 }
 
-// released returns the sockets that have left. It forgets each after leftTime of contact with the owner, which would
-// take a socket that is neither claimed nor released for closed. The lock is held.
+// released returns the sockets that have left or are arriving. It forgets the former after leftTime of contact with
+// the owner, which would take a socket that is neither claimed nor released for closed. The lock is held.
 func (g *guest) released(now time.Time) (flows []flow) {
 	silent := !g.orphaned && (!g.connected() || now.Sub(g.answered) > answerTime)
 	for f, m := range g.marks {
+		if m.arrives {
+			flows = append(flows, f)
+		}
 		if m.left.IsZero() {
 			continue
 		}

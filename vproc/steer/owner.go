@@ -14,6 +14,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/socket"
 )
 
@@ -178,12 +179,10 @@ func (s *Steering) claim(node id.Node, f flow, learned bool) bool {
 // it would go on sending what it has, and give up some day.
 func (s *Steering) hold(f flow, r *route, fd int) {
 	if f.connection() {
-		s.setHolder(r, nil)
-		if err := socket.Replace(fd, f.Local.addrPort(), func() error { return s.place(f, r) }); err != nil {
+		if err := s.replace(f, r, fd, func() error { return s.place(f, r) }); err != nil {
 			s.c.Log.Warn("a migrated connection has no placeholder socket", "op", "steer", "port", f.Local.Port,
 				"err", err)
 		}
-		_ = unix.Close(fd)
 		return
 	}
 	if !f.udp() {
@@ -196,6 +195,27 @@ func (s *Steering) hold(f flow, r *route, fd int) {
 	holder := os.NewFile(uintptr(fd), "placeholder")
 	s.setHolder(r, holder)
 	s.wg.Go(func() { datagramsOf(f).each(holder, s.takeDatagram) })
+}
+
+// replace disconnects and closes a muted connection and the route's placeholder, and calls create to give their
+// addresses to a new placeholder. After a crash in between, recoverGuard does that.
+func (s *Steering) replace(f flow, r *route, old int, create func() error) error {
+	defer func() { _ = unix.Close(old) }()
+	guard, err := socket.Guard(f.Local.addrPort())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(guard) }()
+	if s.guards != nil && !r.relayed {
+		record := s.guards.NewRecord()
+		defer record.Drop()
+		s.warnLost(record.Store(wire.Append(nil, f), guard))
+	}
+	s.setHolder(r, nil)
+	if err := sys.Disconnect(old); err != nil {
+		return fmt.Errorf("disconnect: %w", err)
+	}
+	return create()
 }
 
 // place gives a connection a placeholder.

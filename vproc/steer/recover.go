@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"time"
 
@@ -13,6 +14,8 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/internal/wire"
 	"ssi/vproc/socket"
 )
 
@@ -27,7 +30,23 @@ func SurvivesCrash(description []byte) bool {
 
 // Recover takes over the sockets of an earlier Steering, and keeps later ones for the next. It is called once, before
 // ReportLostGuests.
-func (s *Steering) Recover(keep *keeper.Client) error {
+func (s *Steering) Recover(keep *keeper.Client) (Interrupted, error) {
+	found := Interrupted{map[int]*Departure{}, map[string]*Arrival{}}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var errs [5]error
+	errs[0] = s.recoverSockets(keep)
+	s.guards, errs[1] = keep.Records("guard-sockets", s.recoverGuard)
+	s.transits, errs[2] = keep.Records("migrating-sockets", func(r *keeper.Record, data []byte, files []*os.File) {
+		s.warnLost(s.recoverTransit(found, r, data, files))
+	})
+	s.replaceRestored()
+	errs[3], errs[4] = s.revive(found.Departures), s.awaitHosts()
+	return found, errors.Join(errs[:]...)
+}
+
+// recoverSockets takes over the namespaces and placeholders. The lock is held.
+func (s *Steering) recoverSockets(keep *keeper.Client) error {
 	namespaces, err := keeper.NewShelf()
 	if err != nil {
 		return err
@@ -36,19 +55,56 @@ func (s *Steering) Recover(keep *keeper.Client) error {
 	if err != nil {
 		return err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.namespaces, s.placeholders = namespaces, keeper.NewFileSet(placeholders)
 	return errors.Join(
 		keep.Replace("socket-namespaces", namespaces, func(set []*os.File) { s.warnLost(s.recoverGuest(set)) }),
 		keep.Replace("placeholder-sockets", placeholders, func(set []*os.File) {
 			for _, holder := range set {
-				if err := s.recoverRoute(holder); err != nil {
-					s.warnLost(errors.Join(err, holder.Close()))
-				}
+				s.recoverHolder(holder)
 			}
-		}),
-		s.awaitHosts())
+		}))
+}
+
+// recoverHolder takes a placeholder that has no route yet. The lock is held.
+func (s *Steering) recoverHolder(holder *os.File) {
+	if err := s.recoverRoute(holder); err != nil {
+		s.warnLost(errors.Join(err, holder.Close()))
+	}
+}
+
+// recoverGuard completes an interrupted call of replace. The lock is held.
+func (s *Steering) recoverGuard(r *keeper.Record, data []byte, guard []*os.File) {
+	defer closeAll(guard)
+	defer r.Drop()
+	var f flow
+	if !wire.Decode(data, &f) || s.routes[f] != nil {
+		return
+	}
+	// This fails if the socket of a stored departure is still connected.
+	if fd, err := socket.Placeholder(f.Local.addrPort(), f.Remote.addrPort()); err == nil {
+		s.recoverHolder(os.NewFile(uintptr(fd), "placeholder"))
+	}
+}
+
+// replaceRestored gives placeholders to the connections that were returning to this node when their migration failed.
+// The lock is held.
+func (s *Steering) replaceRestored() {
+	for f, r := range s.routes {
+		if r.moving || !f.connection() {
+			continue
+		}
+		if fd, err := dupFile(r.holder); err == nil && socket.IsRestored(fd) {
+			s.hold(f, r, fd)
+		} else {
+			_ = unix.Close(fd)
+		}
+	}
+}
+
+func closeAll(files []*os.File) {
+	for _, f := range files {
+		_ = f.Close()
+	}
 }
 
 func (s *Steering) warnLost(err error) {
@@ -57,42 +113,68 @@ func (s *Steering) warnLost(err error) {
 	}
 }
 
-// storeGuest keeps a guest's namespace, with a memory file that names its owner. The lock is held.
+// A guest's label is a memory file. It has the owner's number as text and, from releasedAt, the sockets that have
+// left.
+const releasedAt = 16
+
+// storeGuest keeps a guest's label and namespace. The lock is held.
 func (s *Steering) storeGuest(g *guest) error {
 	if s.namespaces == nil {
 		return nil
 	}
-	owner, err := sys.MemoryFile("ssi-owner", 0, []byte(g.owner.String()))
+	label, err := sys.MemoryFile("ssi-owner", 0, []byte(g.owner.String()))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = owner.Close() }()
-	return g.do(func() error {
+	err = g.do(func() error {
 		namespace, err := os.Open("/proc/thread-self/ns/net")
 		if err != nil {
 			return err
 		}
-		g.box, err = s.namespaces.Put(owner, namespace)
+		g.box, err = s.namespaces.Put(label, namespace)
 		return errors.Join(err, namespace.Close())
 	})
+	if g.box == nil {
+		return errors.Join(err, label.Close())
+	}
+	g.label = label
+	return err
+}
+
+// storeReleased updates the label, so that the next daemon does not report sockets that have left as closed. The lock
+// is held.
+func (g *guest) storeReleased() error {
+	var flows []flow
+	for f, m := range g.marks {
+		if !m.left.IsZero() {
+			flows = append(flows, f)
+		}
+	}
+	if g.label == nil || len(flows) == 0 && !g.hasReleased {
+		return nil
+	}
+	g.hasReleased = len(flows) > 0
+	n, err := g.label.WriteAt(wire.Append(nil, flows), releasedAt)
+	return errors.Join(err, g.label.Truncate(int64(releasedAt+n)))
 }
 
 // recoverGuest serves the namespace that storeGuest has kept, and closes the files. The lock is held.
 func (s *Steering) recoverGuest(set []*os.File) error {
-	defer func() {
-		for _, f := range set {
-			_ = f.Close()
-		}
-	}()
+	defer closeAll(set)
 	var owner id.Node
-	if _, err := fmt.Fscanf(io.NewSectionReader(set[0], 0, 16), "%d", &owner); err != nil || len(set) != 2 {
+	if _, err := fmt.Fscanf(io.NewSectionReader(set[0], 0, releasedAt), "%d", &owner); err != nil || len(set) != 2 {
 		return errors.New("a stored namespace has an unsupported format")
 	}
 	g, err := s.newGuest(owner, set[1])
-	if err == nil {
-		g.moves, g.used = 0, time.Now()
+	if err != nil {
+		return err
 	}
-	return err
+	g.moves, g.used = 0, time.Now()
+	released, err := io.ReadAll(io.NewSectionReader(set[0], releasedAt, math.MaxInt32))
+	for _, f := range decodeFlows(released) {
+		g.marks[f] = &mark{left: time.Now()}
+	}
+	return errors.Join(err, g.storeReleased())
 }
 
 // setHolder replaces and closes a route's placeholder. holder may be nil. The lock is held.
@@ -113,9 +195,9 @@ func (s *Steering) recoverRoute(holder *os.File) error {
 		v6only, _ := unix.GetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY)
 		local, err := unix.Getsockname(fd)
 		f, r.v6only = flow{Protocol: uint8(protocol), Local: endpointOf(socket.AddrOf(local))}, v6only == 1
-		if repair, _ := unix.GetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR); repair == 1 && err == nil {
+		if !f.udp() && !usock.Listens(fd) && err == nil {
 			var peer unix.Sockaddr
-			peer, err = unix.Getpeername(fd) // fails if the connection was returning to this node
+			peer, err = unix.Getpeername(fd)
 			f.Remote = endpointOf(socket.AddrOf(peer))
 		}
 		return err

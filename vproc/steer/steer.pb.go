@@ -472,6 +472,67 @@ func (x *Substitute) GetPackets() bool {
 	return false
 }
 
+// Transit is a stored Departure or Arrival.
+type Transit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`    // of a departure
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`     // of an arrival
+	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"` // the owner is 0 for this node
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transit) Reset() {
+	*x = Transit{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transit) ProtoMessage() {}
+
+func (x *Transit) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transit.ProtoReflect.Descriptor instead.
+func (*Transit) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Transit) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Transit) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Transit) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
 var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
@@ -518,7 +579,11 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\tpeer_name\x18\n" +
 	" \x01(\fR\bpeerName\x12,\n" +
 	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
-	"\apackets\x18\f \x01(\bR\apacketsB\x11Z\x0fssi/vproc/steerb\x06proto3"
+	"\apackets\x18\f \x01(\bR\apackets\"T\n" +
+	"\aTransit\x12\x10\n" +
+	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12%\n" +
+	"\x05files\x18\x03 \x03(\v2\x0f.ssi.steer.FileR\x05filesB\x11Z\x0fssi/vproc/steerb\x06proto3"
 
 var (
 	file_vproc_steer_steer_proto_rawDescOnce sync.Once
@@ -532,29 +597,31 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),          // 0: ssi.steer.File
 	(*Named)(nil),         // 1: ssi.steer.Named
 	(*Listening)(nil),     // 2: ssi.steer.Listening
 	(*Served)(nil),        // 3: ssi.steer.Served
 	(*Substitute)(nil),    // 4: ssi.steer.Substitute
-	(*socket.State)(nil),  // 5: ssi.socket.State
-	(*socket.Option)(nil), // 6: ssi.socket.Option
+	(*Transit)(nil),       // 5: ssi.steer.Transit
+	(*socket.State)(nil),  // 6: ssi.socket.State
+	(*socket.Option)(nil), // 7: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	5, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	6, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
 	4, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
 	3, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1, // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	6, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	7, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
 	2, // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	6, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	7, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0, // 7: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -568,7 +635,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

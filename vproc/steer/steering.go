@@ -18,7 +18,7 @@ type Config struct {
 	// Connect asks for a tunnel to an owner, which is to be given to ServeOwner here and to ServeGuests there. It must
 	// not block, and is called again as long as there is none.
 	Connect func(owner id.Node)
-	Leaving proc.Notes // of the processes whose sockets do not hear because they are being moved; see Revive
+	Leaving proc.Notes // of the processes whose sockets do not hear because they are being moved; see revive
 	Log     *slog.Logger
 	// OwnersDir is a directory that outlives the process; see ReportLostGuests. If it is empty, nothing is recorded.
 	OwnersDir string
@@ -51,7 +51,8 @@ type Steering struct {
 	files      map[string]int        // that are served, by their keys
 	guestFiles map[string]*guestFile // by their mounts
 
-	namespaces   *keeper.Shelf // nil before Recover
+	namespaces, guards, transits *keeper.Shelf // nil before Recover
+
 	placeholders *keeper.FileSet
 	awaited      map[id.Node]int // reports that are due before unclaimed routes are dropped
 }

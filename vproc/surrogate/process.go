@@ -46,7 +46,7 @@ type Process struct {
 // Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
 // when it has ended, before its parent can know that.
 func Hold(pid int, ended func()) (*Process, error) {
-	if hasOwnFilter(pid) {
+	if HasOwnFilter(pid) {
 		return trace(pid, 0, ended)
 	}
 	return trace(pid, keptSignals, ended)

@@ -40,9 +40,9 @@ func (t *tracee) takeHandledSignal() {
 	}
 }
 
-// hasOwnFilter reports whether a process has a seccomp filter besides the daemon's and that of the process space.
+// HasOwnFilter reports whether a process has a seccomp filter besides the daemon's and that of the process space.
 // Without a tracer, such a filter may kill the surrogate for any call but pause(2).
-func hasOwnFilter(pid int) bool {
+func HasOwnFilter(pid int) bool {
 	return statusNumber(pid, "Seccomp_filters") > statusNumber(os.Getpid(), "Seccomp_filters")+1
 }
 

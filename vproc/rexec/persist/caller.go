@@ -13,14 +13,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/protocol"
 )
 
 const (
-	callerVersion = 1
+	callerVersion = 2
 	// callerFiles is the number of files of a Caller that has its two staging pipes.
 	callerFiles = 5
 )
@@ -30,7 +29,9 @@ const (
 	frameAt         = 2 << 10
 	readAt          = frameAt + protocol.HeadSize + protocol.MaxData
 	callerBacklogAt = readAt + protocol.MaxData
-	requestAt       = callerBacklogAt + resume.Window
+	returnedAt      = callerBacklogAt + resume.Window
+	returnedSize    = inputSize + protocol.MaxData // including the frame headers
+	requestAt       = returnedAt + returnedSize
 )
 
 type callerHeader struct {
@@ -50,19 +51,18 @@ type callerState struct {
 	unsent    int         // bytes of input that were read but not sent
 	unsentEOF bool        // the same for the end of the input
 	transfers [2]transfer // by direction
+	migration migrationState
 
 	result     [64]byte // the KindExit and KindClosed frames that were handled
 	resultSize int
-	finished   bool  // only the exit of the surrogate remains
-	paused     bool  // nothing may be sent until the command's migration ends
-	attempt    uint8 // the number of that migration
+	finished   bool // only the exit of the surrogate remains
 	status     unix.WaitStatus
 }
 
 // summary returns the Progress for a daemon that cannot read the rest of the state.
 func (s *callerState) summary() protocol.Progress {
 	p := s.Progress
-	p.Migrating = p.Migrating || s.paused
+	p.Migrating = p.Migrating || s.migration.paused || s.migration.returning || s.migration.returned > 0
 	p.Received -= min(p.Received, uint64(s.frameSize))
 	if s.frameSize+s.unsent+s.resultSize > 0 || s.unsentEOF || s.transfers[reading].method != idle || s.finished {
 		p.Busy++
@@ -222,21 +222,13 @@ func (c *Caller) Stream() *resume.Stream {
 	return stream
 }
 
-// Relink handles the frame that reports the command's migration: the next Stream is empty, and leads to the new node.
-// Any previous stream must be closed.
-func (c *Caller) Relink(node id.Node, token [protocol.TokenSize]byte) {
-	c.update(func(s *callerState) {
-		s.Node, s.Token, s.Base = node, token, s.Consumed
-		s.Received, s.Sent, s.backlogFrom, s.frameSize, s.paused = 0, 0, 0, 0, false
-	})
-}
-
 // Backlog implements resume.Recorder.
-func (c *Caller) Backlog() []byte { return c.mem[callerBacklogAt:requestAt] }
+func (c *Caller) Backlog() []byte { return c.mem[callerBacklogAt:returnedAt] }
 
 // Sent implements resume.Recorder.
 func (c *Caller) Sent(frame []byte) {
 	c.update(func(s *callerState) {
+		s.migration.noteSent(frame)
 		if s.Sent += uint64(len(frame)); c.sending != nil {
 			c.sending(s, frame)
 		}
@@ -258,6 +250,7 @@ func (c *Caller) Handled(change func(*protocol.Progress)) {
 		if (k == protocol.KindExit || k == protocol.KindClosed) && s.resultSize+s.frameSize <= len(s.result) {
 			s.resultSize += copy(s.result[s.resultSize:], c.mem[frameAt:][:s.frameSize])
 		}
+		s.migration.noteHandled(c.mem[frameAt:][:s.frameSize], c.mem[returnedAt:])
 		s.frameSize = 0
 		change(&s.Progress)
 	})
@@ -268,22 +261,6 @@ func (c *Caller) Handled(change func(*protocol.Progress)) {
 func (c *Caller) Replay() (result, unhandled []byte) {
 	s := c.state()
 	return s.result[:s.resultSize], bytes.Clone(c.mem[frameAt:][:s.frameSize])
-}
-
-// SetPaused records whether the caller waits for the end of a migration attempt. c may be nil.
-func (c *Caller) SetPaused(paused bool, attempt uint8) {
-	if c != nil {
-		c.update(func(s *callerState) { s.paused, s.attempt = paused, attempt })
-	}
-}
-
-// Paused returns what SetPaused has recorded for the current stream. c may be nil.
-func (c *Caller) Paused() (paused bool, attempt uint8) {
-	if c == nil {
-		return false, 0
-	}
-	s := c.state()
-	return s.paused, s.attempt
 }
 
 // Finish records that the surrogate is about to exit with a status.

@@ -197,7 +197,7 @@ func (c *Caller) Settle(streams [3]*os.File) bool {
 	if protocol.Kind(c.mem[frameAt]) == protocol.KindStderr {
 		output = streams[2]
 	}
-	known := c.settle(reading, streams[0]) && c.settle(writing, output)
+	known := c.settle(reading, streams[0]) && c.settle(writing, output) && c.state().migration.returned <= returnedSize
 	if len(c.files) == callerFiles && known {
 		stage, _ := c.stage(writing)
 		empty(stage[0], sys.Unread(stage[0]))

@@ -11,13 +11,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/protocol"
 )
 
-const formatVersion = 1
+const formatVersion = 2
 
 // The layout of the memory file. It starts with a header and ends with the description, which is not mapped.
 const (
@@ -45,8 +46,9 @@ const (
 	Control // the socket to the session leader
 	Master
 	Slave
-	firstStage // both ends of a staging pipe for each output, and then for the input
-	fileCount  = firstStage + 2*(outputCount+1)
+	UnreadInput // the read end of Stdin, after Commit
+	firstStage  // both ends of a staging pipe for each output, and then for the input
+	fileCount   = firstStage + 2*(outputCount+1)
 )
 
 // Files are the files of a command. Those that it lacks are nil.
@@ -106,6 +108,9 @@ func Open(set []*os.File) (j *Journal, description []byte, err error) {
 			_, j.files[i] = f.Close(), nil
 		}
 	}
+	if !j.State().Handover.Committed { // the daemon may have died in Commit
+		_, j.files[UnreadInput] = j.files[UnreadInput].Close(), nil
+	}
 	return j, description, nil
 }
 
@@ -152,12 +157,26 @@ func (j *Journal) Files() Files {
 	return j.files
 }
 
-// Release closes the stored copy of the file at an index.
-func (j *Journal) Release(index int) {
+// Release closes the stored copies of the files at the indexes.
+func (j *Journal) Release(indexes ...int) {
 	j.locked(func() {
-		j.files[index] = nil
+		for _, i := range indexes {
+			j.files[i] = nil
+		}
 		j.storeAgain()
 	})
+}
+
+// Commit commits the command's migration to a node. The next rexecd kills the process if it is still here.
+// unreadInput may be nil.
+func (j *Journal) Commit(to id.Node, token [protocol.TokenSize]byte, unreadInput *os.File) {
+	if unreadInput != nil {
+		j.locked(func() {
+			j.files[UnreadInput] = unreadInput
+			j.storeAgain()
+		})
+	}
+	j.Update(func(s *State) { s.Handover = Handover{Committed: true, Node: to, Token: token} })
 }
 
 // Drop closes all stored copies, so the command can no longer be resumed.

@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/usage"
 )
@@ -20,6 +21,7 @@ type State struct {
 	Input    Input
 	Job      Job
 	Terminal Terminal
+	Handover Handover
 
 	Exited, ExitSent bool
 	Status           unix.WaitStatus // valid with Exited, like Used
@@ -27,7 +29,7 @@ type State struct {
 
 	CanKeepLink   bool  // see protocol.KindMigrationAck
 	Migrating     bool  // the caller was told of a migration that has not been aborted
-	Abortable     bool  // with Migrating: the commit has not begun
+	Intermediate  bool  // with Migrating: the process is becoming an intermediate surrogate
 	Attempt       uint8 // the number of the last migration that the caller was told of
 	Arrivals      int   // number of descendants whose uncommitted copies are on this node
 	SignalsQueued bool  // rexecd holds signals that exceed RLIMIT_SIGPENDING
@@ -46,6 +48,17 @@ type Input struct {
 	received uint64
 	staged   uint64 // written to the staging pipe
 	filling  bool   // the staging pipe holds only data that staged does not count
+}
+
+// Handover describes the command's migration to another node, and what the caller has been told of it.
+type Handover struct {
+	Committed bool
+	Node      id.Node
+	Token     [protocol.TokenSize]byte
+
+	Returned    int // bytes of unread input
+	ReturnedEOF bool
+	Event       byte // the first byte of the KindMigration frame that reported the commit, or 0
 }
 
 // Job is the command's job control state.
@@ -70,7 +83,7 @@ func (s *State) Obstacle() string {
 	switch {
 	case s.failed:
 		return "its caller was told that it has failed"
-	case s.Migrating && !s.Abortable || s.Arrivals > 0:
+	case s.Intermediate || s.Arrivals > 0:
 		return "it or a descendant was migrating"
 	case s.SignalsQueued || s.frameSize < 0:
 		return "a real-time signal or terminal input was being delivered"
@@ -138,6 +151,12 @@ func (s *State) noteSent(frame []byte) {
 		s.Job.Stopped = false
 	case k == protocol.KindTTYWanted:
 		s.Job.Keys = false
+	case k == protocol.KindStdin:
+		s.Handover.Returned += len(data)
+	case k == protocol.KindStdinEOF:
+		s.Handover.ReturnedEOF = true
+	case k == protocol.KindMigration && s.Handover.Committed:
+		s.Handover.Event = data[0]
 	case k == protocol.KindExit:
 		s.ExitSent = true
 	case k == protocol.KindError:

@@ -134,6 +134,12 @@ func (c *CommandIO) Close() {
 	c.Files.Close()
 }
 
+// CloseStreams is like Close, but the next rexecd can still resume the link to the caller.
+func (c *CommandIO) CloseStreams() {
+	c.journal.Release(persist.Stdin, persist.Stdout, persist.Stderr, persist.Master, persist.Slave)
+	c.Files.Close()
+}
+
 // Wait waits for the output goroutines. Close makes them exit.
 func (c *CommandIO) Wait() { c.pumps.Wait() }
 

@@ -127,16 +127,25 @@ func (c *CommandIO) ReturnInput(pipe *os.File) {
 		return
 	}
 	c.closeInput()
-	unread, _ := io.ReadAll(pipe) // the pipe has no writer left
+	var pieces [][]byte // they stay in the pipe for the next rexecd, until all are sent
+	if sys.Control(pipe, func(fd int) (err error) { pieces, err = sys.PeekPipe(fd); return err }) != nil {
+		c.journal.Drop()
+		all, _ := io.ReadAll(pipe) // the pipe has no writer left
+		pieces = [][]byte{all}
+	}
+	unread, sent := slices.Concat(pieces...), c.journal.State().Handover
 	c.Write(protocol.Frame(protocol.KindCredit,
 		binary.BigEndian.AppendUint64(nil, c.fed.written-uint64(len(unread)))...))
 	queued, ended := c.Stdin.remaining()
-	for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), protocol.MaxData) {
+	unread = slices.Concat(unread, c.fed.rest, queued)
+	for part := range slices.Chunk(unread[min(sent.Returned, len(unread)):], protocol.MaxData) {
 		c.Write(protocol.Frame(protocol.KindStdin, part...))
 	}
-	if ended {
+	if ended && !sent.ReturnedEOF {
 		c.Write(protocol.Frame(protocol.KindStdinEOF))
 	}
+	c.journal.Release(persist.UnreadInput)
+	_, _ = io.Copy(io.Discard, pipe) // a child that stays must not read it too
 }
 
 // stopFeed stops feed and reports whether it has returned.

@@ -1,0 +1,187 @@
+package migrate
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/steer"
+	"ssi/vproc/surrogate"
+)
+
+// storeName is the name under which PID 1 keeps each storedMigration.
+const storeName = "migrations"
+
+// storedMigration lets the next rexecd complete or abort one side of a migration. It is stored as JSON.
+type storedMigration struct {
+	Process protocol.Session // identifies the process on this node
+	Parked  *inject.State    // nil until a process that returns home has been restored
+	Target  *storedTarget    // nil on the source
+}
+
+// interrupted is a migration of the previous rexecd.
+type interrupted struct {
+	storedMigration
+	record *keeper.Record
+	files  []*os.File // see storedTarget
+	done   func()     // see addPending
+}
+
+// store saves a migration, and reports whether the next rexecd will find it.
+func (eng *Engine) store(r *keeper.Record, m *storedMigration, files ...*os.File) bool {
+	data, err := json.Marshal(m)
+	fds := make([]int, len(files))
+	for i, f := range files {
+		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
+	}
+	if err != nil {
+		r.Drop()
+		return eng.checkStored(err)
+	}
+	return eng.checkStored(r.Store(data, fds...))
+}
+
+// checkStored logs the failure to store a part of a migration, and reports whether err is nil.
+func (eng *Engine) checkStored(err error) bool {
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		eng.log.Warn("cannot store a migration; it will not survive a rexecd crash", "op", "migrate", "err", err)
+	}
+	return err == nil
+}
+
+// Recover takes over the migrations, sockets and post-copy state that the previous rexecd left in the file descriptor
+// store. Call resume after recovering the commands and callers, and before Serve, even if there is an error.
+func (eng *Engine) Recover(keep *keeper.Client) (resume func(), err error) {
+	sockets, lost := eng.steering.Recover(keep)
+	eng.shelf, err = keep.Records(storeName, func(r *keeper.Record, data []byte, files []*os.File) {
+		m := &interrupted{record: r, files: files, done: func() {}}
+		if err := json.Unmarshal(data, &m.storedMigration); err != nil {
+			lost = errors.Join(lost, err)
+			m.finish()
+			return
+		}
+		eng.interrupted = append(eng.interrupted, m)
+	})
+	err = errors.Join(err, lost, eng.steering.ReportLostGuests(), eng.pages.Recover(keep))
+	return func() { eng.resume(sockets) }, err
+}
+
+// Arriving reports whether the command with a session token belongs to an interrupted migration. If so, Host must
+// recover the command without serving it.
+func (eng *Engine) Arriving(token [protocol.TokenSize]byte) bool {
+	for _, m := range eng.interrupted {
+		if m.Target != nil && m.Target.Query.Session.Token == token {
+			return true
+		}
+	}
+	return false
+}
+
+// resume starts to finish the interrupted migrations.
+func (eng *Engine) resume(sockets steer.Interrupted) {
+	for _, m := range eng.interrupted {
+		if pid := int(m.Process.Caller); m.Target == nil {
+			departure := sockets.Departures[pid]
+			delete(sockets.Departures, pid)
+			m.done = eng.addPending(m.Process.Caller, func() {})
+			eng.c.Tasks.Go(func() { eng.finishSource(m, departure) })
+		} else {
+			key := arrivalKey(m.Target.Query)
+			t := eng.recoverTarget(m, sockets.Arrivals[key])
+			delete(sockets.Arrivals, key)
+			m.done = eng.addPending(t.pid, t.sendQuery)
+			eng.c.Tasks.Go(func() { t.finish(m) })
+		}
+	}
+	eng.interrupted = nil
+	for _, d := range sockets.Departures {
+		d.End(false)
+	}
+	for _, a := range sockets.Arrivals {
+		a.End(false)
+	}
+}
+
+func (m *interrupted) finish() {
+	m.record.Drop()
+	stdio.CloseAll(m.files...)
+	m.done()
+}
+
+// kill kills the process, unless it has exited.
+func (m *interrupted) kill() {
+	if pidfd, err := m.Process.Open(); err == nil {
+		_, _ = unix.PidfdSendSignal(pidfd, unix.SIGKILL, nil, 0), unix.Close(pidfd)
+	}
+}
+
+// withParked freezes the process and calls f, which must release or kill it. parked is the result of
+// inject.Process.Recover. withParked fails with inject.ErrEnded if the process has exited or become a surrogate.
+func (eng *Engine) withParked(m *interrupted, f func(p *inject.Process, parked bool)) error {
+	for range retry.Until(eng.ctx, time.Millisecond, time.Second) { // an injected call may still be blocked
+		if hasLeft(m.Process) {
+			return inject.ErrEnded
+		}
+		if sys.OnThread(func() error {
+			p, err := image.Seize(eng.ctx, int(m.Process.Caller), nil)
+			if err != nil {
+				return err
+			} else if hasLeft(m.Process) {
+				return errors.Join(inject.ErrEnded, p.Release())
+			}
+			f(p, p.Recover(m.Parked))
+			return nil
+		}) == nil {
+			return nil
+		}
+	}
+	return eng.ctx.Err()
+}
+
+// release resumes a process that may be parked. It drops the record first, so that a later migration of the process
+// cannot leave a second one.
+func release(p *inject.Process, r *keeper.Record) error {
+	err := p.Unpark()
+	r.Drop()
+	return errors.Join(err, p.Release())
+}
+
+// park prevents a frozen process from running after a crash, while its sockets are unusable or its copy may run.
+func (m *source) park(eng *Engine) error {
+	m.record = eng.shelf.NewRecord()
+	process := protocol.Session{Caller: int32(m.PID), Inode: m.Inode}
+	if m.p.Abandoned() || !eng.store(m.record, &storedMigration{Process: process, Parked: m.p.State()}) {
+		m.record = nil
+		return nil
+	}
+	return m.p.Park(surrogate.HasOwnFilter(int(m.PID)))
+}
+
+// finishSource aborts an interrupted migration from this node, unless it was committed. sockets may be nil.
+func (eng *Engine) finishSource(m *interrupted, sockets *steer.Departure) {
+	err := eng.withParked(m, func(p *inject.Process, _ bool) {
+		if sockets != nil {
+			sockets.End(false)
+		}
+		_ = release(p, m.record) // fails only if the process was killed
+	})
+	left := errors.Is(err, inject.ErrEnded)
+	if left && sockets != nil {
+		sockets.End(true)
+	}
+	if left || err == nil {
+		eng.log.Info("finished an interrupted migration from this node",
+			"op", "migrate", "pid", m.Process.Caller, "committed", left)
+		m.finish()
+	}
+}

@@ -1,0 +1,165 @@
+package migrate
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"math"
+	"os"
+	"slices"
+
+	"ssi/internal/id"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/steer"
+	"ssi/vproc/surrogate"
+)
+
+// storedTarget is the target's part of a storedMigration. It is stored before the target reports that it is ready.
+//
+// On the home node the restore follows the commit, and a crash makes it start over. Until it is complete, the record
+// also holds the image and, once the surrogate is being replaced, the standard streams.
+type storedTarget struct {
+	Query         CommitQuery
+	Members       []int32  // see image.Process
+	Notifications [][]byte // see image.Process
+
+	Request *protocol.Request // nil unless this is the home node
+	Lacks   []uint32          // see image.Move
+}
+
+func arrivalKey(q CommitQuery) string { return string(q.Session.Token[:]) }
+
+// beginRecord stores the sockets of a process that can survive a crash, and reports whether it has.
+func (t *target) beginRecord(dump *image.Process) bool {
+	inode, err := inodeOf(id.PID(t.pid))
+	if err != nil || t.relayed || !t.cmd.Recoverable(dump) || !t.engine.checkStored(t.Store(arrivalKey(t.query))) {
+		return false
+	}
+	t.record = t.engine.shelf.NewRecord()
+	t.stored = storedMigration{Process: protocol.Session{Caller: t.pid, Inode: inode},
+		Target: &storedTarget{Query: t.query, Members: dump.Members, Notifications: dump.Notifications()}}
+	return true
+}
+
+// updateRecord stores t.stored, and reports whether the process can still survive a crash.
+func (t *target) updateRecord(files ...*os.File) bool {
+	if t.record != nil && !t.engine.store(t.record, &t.stored, files...) {
+		t.record = nil
+	}
+	return t.record != nil
+}
+
+// storeImage lets the next rexecd restore a process on its home node.
+func (t *target) storeImage(r *image.Restorer) {
+	if r.Repeatable() && t.beginRecord(r.Process) {
+		t.stored.Target.Request, t.stored.Target.Lacks = &t.request, t.lacks
+		t.updateRecord(r.Spooled())
+	}
+}
+
+// storeCopy parks a restored process for the next rexecd.
+func (t *target) storeCopy(r *image.Restorer, p *inject.Process) error {
+	if err := r.Vacate(); err != nil {
+		return err
+	}
+	if t.stored.Parked = p.State(); !t.updateRecord() {
+		return nil
+	}
+	if !t.atHome {
+		t.cmd.StoreCommand()
+	}
+	return p.Unbind()
+}
+
+// recoverTarget returns the target of an interrupted migration. Its cmd is nil if the command is lost. sockets may be
+// nil.
+func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target {
+	s := m.Target
+	return &target{Arrival: cmp.Or(sockets, eng.steering.Arrive(0)), engine: eng, pid: m.Process.Caller,
+		atHome: s.Request != nil, query: s.Query, record: m.record, stored: m.storedMigration,
+		cmd: eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
+}
+
+// finish completes or aborts an interrupted migration to this node, and then serves the process.
+func (t *target) finish(m *interrupted) {
+	replacing := t.atHome && (m.Parked != nil || len(m.files) > 1) // which follows the commit
+	err := errors.New("its command is lost")
+	if t.cmd != nil {
+		defer t.cmd.Close()
+		if replacing && !surrogate.Is(int(t.pid)) { // it has no caller that would connect
+			t.cmd.Decide(true)
+		}
+		err = t.complete(m)
+	}
+	t.engine.log.Info("finished an interrupted migration to this node", "op", "migrate", "pid", t.pid, "err", err)
+	if err == nil {
+		m.finish()
+		t.cmd.Serve(false, func() {})
+		return
+	}
+	if replacing || t.cmd == nil && !t.atHome {
+		m.kill()
+	}
+	if t.cmd != nil {
+		t.cmd.Discard()
+	}
+	t.End(false)
+	m.finish()
+}
+
+// complete waits for the source's decision, and resumes the process if the migration was committed.
+func (t *target) complete(m *interrupted) error {
+	if err := t.awaitDecision(); err != nil {
+		if !t.atHome { // Discard ends the process if this fails
+			_ = t.engine.withParked(m, func(p *inject.Process, _ bool) { t.cmd.Abandon(p, m.Target.Members) })
+		}
+		return err
+	}
+	if m.Parked == nil {
+		return t.restoreAgain(m.files[0], m.files[1:])
+	}
+	t.engine.pages.Resume(t.query.Session.Token)
+	err := t.engine.withParked(m, func(p *inject.Process, parked bool) {
+		if parked {
+			t.engine.resumeIPC(p, m.Target.Notifications)
+		}
+		_ = t.run(p) // fails only if the process was killed
+	})
+	if errors.Is(err, inject.ErrEnded) { // its command reports the exit
+		t.End(true)
+		return nil
+	}
+	return err
+}
+
+// restoreAgain restores a process on its home node from the stored image. streams is empty unless the previous rexecd
+// had begun.
+func (t *target) restoreAgain(spool *os.File, streams []*os.File) error {
+	in, err := image.ReadHead(io.NewSectionReader(spool, 0, math.MaxInt64))
+	if err != nil {
+		return err
+	}
+	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
+	if err != nil {
+		return err
+	}
+	defer cleanup()
+	// Prepare requires the thread IDs to be free, so it must follow the execve(2) that ends the earlier attempt.
+	return t.replaceSurrogate(in.Process, spool, streams, func() (*image.Restorer, error) {
+		return image.Prepare(t.engine.ctx, int(t.pid), in, storedSource{t})
+	})
+}
+
+// storedSource is the image.Move for an image that has already been received.
+type storedSource struct{ *target }
+
+func (s storedSource) CanPull() bool { return slices.Contains(s.stored.Target.Lacks, image.Pulls) }
+
+func (s storedSource) Lacks(inodes []uint32) error {
+	if !slices.Equal(inodes, s.stored.Target.Lacks) {
+		return errors.New("one of its mapped files was replaced while rexecd restarted")
+	}
+	return nil
+}
