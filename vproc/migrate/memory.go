@@ -68,7 +68,7 @@ type memory struct {
 
 // chooseMemory selects the transfer mode at the first freeze. It returns errPrecopy if the process must resume for
 // pre-copy.
-func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) error {
+func (m *source) chooseMemory(eng *Engine, s *image.Snapshot, opening []byte, goesHome bool) error {
 	m.result.Memory = api.MemoryFull
 	if m.Memory != api.MemoryPre && (m.Memory != "" || m.rates.fitsFreeze(m.To, s.Postponable())) {
 		return nil
@@ -81,7 +81,9 @@ func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) 
 		err = errors.ErrUnsupported
 	case err == nil && !m.DryRun:
 		m.pre.opening = opening
-		m.pre.Precopy, err = s.Precopy()
+		if err = m.notePrecopy(eng); err == nil {
+			m.pre.Precopy, err = s.Precopy()
+		}
 	}
 	if err == nil {
 		if m.result.Memory = api.MemoryPre; !m.DryRun {

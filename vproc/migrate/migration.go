@@ -72,7 +72,7 @@ func (g group) migrateFrozen(eng *Engine) error {
 	if err != nil {
 		return err
 	}
-	if err := g.restore(requests); err != nil {
+	if err := g.restore(eng, requests); err != nil {
 		return err
 	}
 	if len(g) == 0 || g[0].DryRun {
@@ -103,7 +103,7 @@ func (m *source) prepare(eng *Engine) (err error) {
 		return err
 	}
 	m.files.Cache = m.Call != nil && m.Call.Perf
-	if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
+	if fds := descriptorsOf(m.PID, "socket:"); len(fds) > 0 && m.Call == nil {
 		m.files.Quiet(eng.ctx, fds)
 	}
 	return nil
@@ -155,9 +155,9 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 }
 
 // restore is step 4. It sends the snapshots and waits until the target has a frozen copy of each process.
-func (g group) restore(requests []*protocol.Request) error {
+func (g group) restore(eng *Engine, requests []*protocol.Request) error {
 	for i, m := range g {
-		if err := m.send(requests[i]); err != nil {
+		if err := m.send(eng, requests[i]); err != nil {
 			g[:i].discardCopies()
 			return g.wrapError(m, err)
 		}

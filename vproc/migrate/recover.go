@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -27,6 +28,7 @@ type storedMigration struct {
 	Process protocol.Session // identifies the process on this node
 	Parked  *inject.State    // nil until a process that returns home has been restored
 	Target  *storedTarget    // nil on the source
+	Precopy bool             // the program has no userfaultfd, but may have been made to create one
 }
 
 // interrupted is a migration of the previous rexecd.
@@ -158,18 +160,35 @@ func release(p *inject.Process, r *keeper.Record) error {
 
 // park prevents a frozen process from running after a crash, while its sockets are unusable or its copy may run.
 func (m *source) park(eng *Engine) error {
-	m.record = eng.shelf.NewRecord()
-	process := protocol.Session{Caller: int32(m.PID), Inode: m.Inode}
-	if m.p.Abandoned() || !eng.store(m.record, &storedMigration{Process: process, Parked: m.p.State()}) {
+	if m.record = eng.shelf.NewRecord(); m.p.Abandoned() || !eng.store(m.record, m.stored()) {
 		m.record = nil
 		return nil
 	}
 	return m.p.Park(surrogate.HasOwnFilter(int(m.PID)))
 }
 
+func (m *source) stored() *storedMigration {
+	return &storedMigration{Process: protocol.Session{Caller: int32(m.PID), Inode: m.Inode}, Parked: m.p.State()}
+}
+
+// notePrecopy must precede image.Snapshot.Precopy.
+func (m *source) notePrecopy(eng *Engine) error {
+	stored := m.stored()
+	if stored.Precopy = true; m.record == nil || eng.store(m.record, stored) {
+		return nil
+	}
+	m.record = nil
+	return m.p.Unpark()
+}
+
 // finishSource aborts an interrupted migration from this node, unless it was committed. sockets may be nil.
 func (eng *Engine) finishSource(m *interrupted, sockets *steer.Departure) {
-	err := eng.withParked(m, func(p *inject.Process, _ bool) {
+	err := eng.withParked(m, func(p *inject.Process, parked bool) {
+		if parked && m.Precopy {
+			for _, fd := range descriptorsOf(id.PID(p.PID), "anon_inode:[userfaultfd]") {
+				_, _ = p.Main().Call("close", unix.SYS_CLOSE, fd) // fails only if the process was killed
+			}
+		}
 		if sockets != nil {
 			sockets.End(false)
 		}

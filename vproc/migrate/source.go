@@ -64,7 +64,7 @@ func (m *source) seize(eng *Engine) (err error) {
 }
 
 // send has the target restore a frozen copy. In a dry run, the target only checks that it could.
-func (m *source) send(req *protocol.Request) error {
+func (m *source) send(eng *Engine, req *protocol.Request) error {
 	s, home := m.snapshot, m.PID.Home()
 	opening, err := req.Append(wire.Append(nil, streamHeader{Home: home, Inode: m.Inode, Exact: req.Exact}))
 	if err != nil {
@@ -72,7 +72,7 @@ func (m *source) send(req *protocol.Request) error {
 	}
 	if m.pre.Precopy != nil {
 		err = m.pre.checkUnchanged(s.Process, opening)
-	} else if err = m.chooseMemory(s, opening, home == m.To); err == nil {
+	} else if err = m.chooseMemory(eng, s, opening, home == m.To); err == nil {
 		_, _ = m.stream.Write(opening) // the next operation reports any error
 	}
 	if err == nil {
@@ -151,12 +151,12 @@ func (m *source) awaitRun(sent error) error {
 	return err
 }
 
-// socketsOf returns the socket descriptors of a process.
-func socketsOf(pid id.PID) []int {
+// descriptorsOf returns the descriptors of a process whose links in /proc start with a prefix.
+func descriptorsOf(pid id.PID, prefix string) []int {
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
 	return slices.DeleteFunc(fds, func(fd int) bool {
 		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
-		return !strings.HasPrefix(file, "socket:")
+		return !strings.HasPrefix(file, prefix)
 	})
 }
 
