@@ -64,6 +64,7 @@ type roleState struct {
 // reexec has this process become the program that is installed. It returns if it cannot, and all is as before.
 func (d *initd) reexec() {
 	d.reexecDue = false
+	d.setHandover(false)
 	links := d.pauseLinks()
 	err := errors.New("the machine is shutting down")
 	if d.ending == 0 {
@@ -240,6 +241,7 @@ func (d *initd) adopt(saved roleState) {
 		d.watchPulse(r, pulse)
 	}
 	if (r == d.rexecd || r == d.iod) && !keeper.Runs(r.pid, ownExe) {
+		d.setHandover(true)
 		r.replace(keeper.SigRetire)
 	}
 }

@@ -24,6 +24,7 @@ type trial struct {
 
 // try begins one, with the node role.
 func (d *initd) try(limit time.Duration) {
+	d.setHandover(false)
 	d.o.Exe = d.installed
 	d.trial = trial{until: time.Now().Add(limit), verdict: keeper.TrialOn, roles: []*role{d.node},
 		late: fmt.Sprintf("the node daemon was not ready within %v (--force allows %v)", limit, keeper.TrialTime)}
@@ -85,6 +86,14 @@ func (d *initd) goBack(why string) {
 		d.replace(r, unix.SIGKILL)
 	}
 	d.o.Exe, d.trial, d.reexecDue = ownExe, trial{verdict: why}, false
+	d.setHandover(true)
+}
+
+// setHandover calls keeper.SetHandover if this process runs the daemons that retire.
+func (d *initd) setHandover(certain bool) {
+	if d.rexecd != nil {
+		d.note(keeper.SetHandover(keeper.RunDir, certain))
+	}
 }
 
 // roleEnv is what all roles are told of that.

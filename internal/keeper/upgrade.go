@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"strconv"
 	"time"
 
@@ -23,6 +24,10 @@ const (
 
 	// StateFormat is the version of what PID 1 leaves to the program that it executes.
 	StateFormat = 1
+
+	// StoreFormat is the version of all that rexecd and iod leave to their next start. Increase it when a new daemon
+	// cannot resume from what an old one has stored.
+	StoreFormat = "1"
 
 	// SigReexec has PID 1 execute what is installed: SIGRTMIN+25 of systemd(1).
 	SigReexec = unix.Signal(34 + 25)
@@ -51,6 +56,25 @@ func Retired() <-chan os.Signal {
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, SigRetire)
 	return asked
+}
+
+// handoverName is a symbolic link in the run directory, to the StoreFormat of the daemons that PID 1 will start. It
+// does not exist if that is unknown, as during a trial.
+const handoverName = "store-format"
+
+// SetHandover tells retired daemons whether their successors will run this program.
+func SetHandover(runDir string, certain bool) error {
+	path := filepath.Join(runDir, handoverName)
+	if err := os.RemoveAll(path); err != nil || !certain {
+		return err
+	}
+	return os.Symlink(StoreFormat, path)
+}
+
+// CanHandOver reports whether the successor of a retired daemon can resume from what that has stored.
+func CanHandOver(runDir string) bool {
+	format, _ := os.Readlink(filepath.Join(runDir, handoverName))
+	return format == StoreFormat
 }
 
 // Try has PID 1 kill this process, the node role, and start it from the file at Exe. When that calls Ready, which it

@@ -121,6 +121,9 @@ func lockOutlivesNode(c *harness.Cluster) {
 			` flock 8 && localview sh -c "$ended" $J`)
 		c.Script(2, setup+"started $J; started $J.open")
 	}
+	c.KillDaemon(2, "rexecd") // the commands and the copies of their locks survive that
+	c.Script(2, "onnode 3 onnode 2 true")
+	c.WaitProcesses(2, "sleep 999", len(cases))
 	testkit.Must(c.T, c.Crash(c.Context(), 3))
 	for _, k := range cases {
 		c.Subtest(k.name, func(c *harness.Cluster) { c.WaitJob(2, k.name) })

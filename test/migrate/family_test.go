@@ -102,11 +102,15 @@ kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; [ -z "$L" ] || ask
 	for n := id.Node(1); n <= 3; n++ {
 		c.WaitMatch(n, "cat /proc/.local/*/comm 2>/dev/null | grep -c 'ssi-surrogate\\|python'", "^0\n$")
 	}
-	// A child is lost with the rexecd of the node where it was forked.
-	c.RunLogin(1, harness.DialogPrelude+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits; ask "wait($K)"; end`, "tee", "/tmp/script")
+	// A child survives a crash of rexecd on the node where it was forked, and on its parent's nodes.
+	c.RunLogin(1, harness.DialogPrelude+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits
+until [ -e go ]; do sleep 0.01; done; ask "check($K)"; end`, "tee", "/tmp/script")
 	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1; until [ -e /tmp/waits ]; do sleep 0.01; done", "^$")
-	c.KillDaemon(3, "rexecd")
-	c.WaitMatch(1, "tail -2 /tmp/said", "^0x9\nstatus 0\n$")
+	for _, n := range []id.Node{3, 1, 2} {
+		c.KillDaemon(n, "rexecd")
+	}
+	c.Script(1, "onall true; touch /tmp/go")
+	c.WaitMatch(1, "tail -2 /tmp/said", `^\('0x137f', '0x700'\)\nstatus 0\n$`)
 }
 
 // TestMovedTogether: processes that migrate together keep their shared resources.

@@ -1,6 +1,7 @@
 package migrate_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/internal/testkit"
@@ -43,6 +44,15 @@ func TestHomeRexecdKilled(t *testing.T) {
 		c.resume()
 		c.ExpectEqual("the job", c.WaitJob(1, "job"), "dd8c 1000000 3\nmigrated")
 	})
+	t.Run("with a signal waiting", func(t *testing.T) {
+		c := holdMigration(t, "wait $P 2>/dev/null || echo $?")
+		c.Must(1, "kill", "-USR1", c.pid)
+		c.WaitConsoleOutput(1, "cat /proc/"+c.pid+"/status", "ShdPnd:\t0000000000000000")
+		c.Script(1, "onnode 2 true")
+		c.KillDaemon(1, "rexecd")
+		c.resume()
+		c.ExpectEqual("the job", c.WaitJob(1, "job"), "138")
+	})
 	t.Run("before an abort", func(t *testing.T) {
 		c := holdMigration(t, script)
 		c.KillDaemon(1, "rexecd")
@@ -65,4 +75,23 @@ func TestSourceDiesWithSignalWaiting(t *testing.T) {
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.resume()
 	c.WaitMatch(1, "cat /run/job", "^python3: node 2: .*left the cluster.*\n137\n")
+}
+
+// TestOrphanSurvivesRexecd checks that a process whose home node has died survives a crash of rexecd.
+func TestOrphanSurvivesRexecd(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.StartJob(3, "job", "sleep 9009")
+	c.WaitProcesses(3, "sleep 9009", 1)
+	pid := c.Script(3, "P=$(pgrep -xf 'sleep 9009'); migrate 2 $P >/dev/null; echo $P")
+	testkit.Must(t, c.Crash(c.Context(), 3))
+	c.WaitMatch(2, "ps -o ppid= "+pid, "^ *1\n$")
+	c.KillDaemon(2, "rexecd")
+	c.Script(1, "onnode 2 true")
+	if strings.Contains(c.ConsoleLog(2), "hanging up") {
+		t.Error("the new rexecd hung up the process")
+	}
+	c.WaitMatch(1, "ps -o args= "+pid, "^sleep 9009\n$")
+	c.Script(1, "kill "+pid)
+	c.WaitProcesses(2, "sleep 9009", 0)
 }

@@ -172,7 +172,7 @@ func TestRollingUpgrade(t *testing.T) {
 		rolesRun(c, "A", 1, 2, 3)
 		c.Expect(nil, "ssi upgrade --node 3 "+dir+"/B", `\[1/1\] \S+ \(3\) runs \S+B`)
 		c.ExpectStatus(nil, "ssi doctor --cluster", 1, `versions of ssi differ: \S+A on 1-2; \S+B on 3\n`, "^$")
-		c.Expect(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) already runs this version.*\[2/2\] \S+ \(1\) runs.*\(2\): still running the old version of iod and rexecd`)
+		c.Expect(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) already runs this version.*\[2/2\] \S+ \(1\) runs.*\(2\): still running the old version of iod;`)
 		fails("other", "would be two versions behind")
 	}))
 	rolesRun(c, "B", 1, 2, 3)

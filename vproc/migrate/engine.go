@@ -95,6 +95,14 @@ func (eng *Engine) NodeDown(node id.Node) {
 // InUse reports whether any process depends on socket forwarding or post-copy.
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 
+// Resumable reports whether no process is arriving, and the next rexecd would recover all forwarded files.
+func (eng *Engine) Resumable() bool {
+	eng.c.Lock.Lock()
+	busy := len(eng.pending) > 0
+	eng.c.Lock.Unlock()
+	return !busy && !eng.pages.InUse() && eng.steering.Resumable()
+}
+
 // Disconnect closes the tunnels and page streams, so that the Serve calls for them return.
 func (eng *Engine) Disconnect() {
 	eng.steering.HangUp()

@@ -219,7 +219,7 @@ func (c *caller) loop(ctx context.Context, signals <-chan caughtSignal) (ExitSta
 				return ExitStatus{Signal: caught.info.Signal}, nil
 			}
 			c.forwardSignal(&caught.info)
-			caught.forwarded()
+			c.saved.SignalHandled(caught.number)
 		case <-c.cont:
 			c.continueCommand(0)
 		case <-moved:

@@ -149,16 +149,6 @@ func (c *caller) endPause() {
 	}
 }
 
-// noteUnsent prevents the recovery of a paused caller until done is called. It is for a signal or a child's event that
-// waits in memory for the end of the migration.
-func (c *caller) noteUnsent() (done func()) {
-	if !c.saved.Paused() {
-		return func() {}
-	}
-	c.saved.Record(func(p *protocol.Progress) { p.Busy++ })
-	return func() { c.saved.Record(func(p *protocol.Progress) { p.Busy-- }) }
-}
-
 // awaitMigration acknowledges an attempt and waits for its end. c.wmu must be held.
 func (c *caller) awaitMigration(source link, try uint8, input byte, end <-chan func()) {
 	if c.hosted != nil {
@@ -171,9 +161,6 @@ func (c *caller) awaitMigration(source link, try uint8, input byte, end <-chan f
 			first()
 		}
 	case <-c.done:
-	}
-	if c.abandoned.Load() { // the waiting senders are about to lose their data on the closed link
-		c.self.record(func(p *protocol.Progress) { p.Busy += min(p.Busy, 1) })
 	}
 }
 

@@ -12,13 +12,14 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
 // caughtSignal is a signal that waits to be forwarded.
 type caughtSignal struct {
-	info      sys.Siginfo
-	forwarded func() // see noteUnsent
+	info   sys.Siginfo
+	number uint64 // see persist.Caller.AddSignal
 }
 
 // catchSignals delivers the signals to forward on a channel until stop is called. SIGCONT goes to c.cont instead, but
@@ -28,28 +29,29 @@ func (c *caller) catchSignals() (signals <-chan caughtSignal, stop func(), err e
 	if err != nil {
 		return nil, nil, fmt.Errorf("signals: %w", err)
 	}
+	saved, number := c.saved.Signals()
 	out, done := make(chan caughtSignal, signalBuffer), make(chan struct{})
+	queue := func(s caughtSignal) {
+		if s.info.Signal == unix.SIGCONT {
+			c.continues.Add(1)
+			poll.Wake(c.continued)
+		}
+		select {
+		case out <- s:
+		case <-done:
+		}
+	}
 	var g sync.WaitGroup
 	g.Go(func() {
 		defer close(out)
-		for info, err := next(); err == nil; info, err = next() {
-			switch {
-			case info.Signal != unix.SIGCONT:
-			case c.hosted != nil && protocol.IsClusterPID(info.PID):
-				c.continues.Add(1)
-				poll.Wake(c.continued)
-			default:
+		for i, info := range saved {
+			queue(caughtSignal{info, number + uint64(i)})
+		}
+		for info, err := next(); err == nil && !poll.Closed(done); info, err = next() {
+			if info.Signal == unix.SIGCONT && (c.hosted == nil || !protocol.IsClusterPID(info.PID)) {
 				poll.Wake(c.cont)
-				continue
-			}
-			caught := caughtSignal{info, func() {}}
-			if !isChildSignal(&info) { // the next rexecd looks for children itself
-				caught.forwarded = c.noteUnsent()
-			}
-			select {
-			case out <- caught:
-			case <-done:
-				return
+			} else {
+				queue(caughtSignal{info, c.saved.AddSignal(info)})
 			}
 		}
 	})
@@ -99,7 +101,7 @@ func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
 }
 
 // signalBuffer is how many signals may come before the SIGCONT that suspend waits for.
-const signalBuffer = 64
+const signalBuffer = persist.MaxSignals / 2
 
 // firstRealTime is SIGRTMIN in the C library, which reserves two signals.
 const firstRealTime = 34

@@ -59,10 +59,8 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 	if h.migration.home || h.abandoned.Load() {
 		return
 	}
-	if len(proc.Children(h.PID)) > 0 {
-		h.record(func(p *protocol.Progress) { p.Busy++ })
-		defer h.record(func(p *protocol.Progress) { p.Busy-- })
-	}
+	tell := func(ev childEvent) { ev.send(h.write) }
+	h.host.procs.retell(h.PID, tell)
 	for _, pid := range gone {
 		// A mirror may have exited since the dump. Mirrors that a restart of rexecd has killed are not reported.
 		local := h.host.isHome(pid)
@@ -72,7 +70,7 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 			childEvent{childStatus: childStatus{pid, ws}}.send(h.write)
 		}
 	}
-	if !h.host.procs.reap(h.p, func(ev childEvent) { ev.send(h.write) }) {
+	if !h.host.procs.reap(h.p, tell) {
 		poll.Wake(h.wanted)
 	}
 }
@@ -83,7 +81,6 @@ func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 	// finds the new caller. It may also be returning, and get its mirrors while this call waits for the lock.
 	found := ch.mirrors.apply(parent, ev)
 	if h := ch.lookup(parent); h != nil && h.surrogate() != nil {
-		defer h.noteUnsent()()
 		h.wmu.Lock() // as in reportChildren
 		if !h.migration.home {
 			ev.send(h.write)

@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
@@ -26,135 +25,86 @@ const commandsName = "commands"
 // errObstacle describes a command that had long started, but whose state cannot be restored.
 var errObstacle = errors.New("its state is incomplete")
 
-// commandInfo is the constant part of a command's journal.
-type commandInfo struct {
-	From     id.Node
-	PID      int32
-	Request  protocol.Request // without the arguments and the environment
-	Identity proc.Place
-	Migrated bool
-	Children []proc.Place
-	Pipes    [3]uint64
-}
-
-// journalBeforeExec stores the journal of a placed command before its program can run.
-func (c *command) journalBeforeExec(pidfd *os.File) {
-	place := c.req.Spec.Place
-	c.killIfFenced(pidfd)
-	c.runner.procs.forgetExits(place.PID)
-	if c.createJournal(place.PID, pidfd, place); !c.storeJournal() {
-		c.dropStart()
-	}
-}
-
-// cancelJournal undoes journalBeforeExec, if that was called.
-func (c *command) cancelJournal() {
-	if c.journal == nil {
-		return
-	}
-	c.dropStart()
-	c.io.CloseJournal()
-	c.runner.mu.Lock()
-	defer c.runner.mu.Unlock()
-	c.journal = nil
-}
-
-// startJournal lets the next rexecd resume a command that is already running.
-func (c *command) startJournal() {
-	c.createJournal(c.p.pid, c.p.pidfd, c.identity)
-	c.recordLink()
-	c.storeJournal()
-}
-
-// recordLink makes the link use the journal, if there is one.
-func (c *command) recordLink() {
-	if c.journal != nil {
-		sent := c.conn.(resumableLink).Record(c.journal)
-		c.journal.Update(func(s *persist.State) { s.Sent = sent })
-	}
-}
-
-// storeJournal reports whether the next rexecd will find a journal.
-func (c *command) storeJournal() bool {
-	if c.journal == nil {
-		return false
-	}
-	err := c.journal.Store(c.runner.store)
-	if err != nil {
-		c.warnNoJournal(err)
-	}
-	return err == nil
-}
-
-func (c *command) warnNoJournal(err error) {
-	c.runner.log.Warn("cannot store a command's journal; it will not survive a rexecd crash",
-		"op", "rexec", "command", c.req.Name(), "err", err)
-}
-
-// createJournal sets c.journal, unless the command needs state that ends with this rexecd.
-func (c *command) createJournal(pid int32, pidfd *os.File, identity proc.Place) {
-	r := c.runner
-	if _, resumable := c.conn.(resumableLink); !resumable || r.store == nil || c.relayed || c.locks.ended != nil {
-		return
-	}
-	r.mu.Lock()
-	info := commandInfo{From: c.from, PID: pid, Request: *c.req, Identity: identity,
-		Migrated: c.committed != nil, Children: c.family.Children, Pipes: c.io.Pipes}
-	r.mu.Unlock()
-	spec := &info.Request.Spec
-	*spec = proc.Spec{Argv: spec.Argv[:1], UID: spec.UID, GID: spec.GID, Place: spec.Place}
-	var j *persist.Journal
-	description, err := json.Marshal(&info)
-	if err == nil {
-		j, err = c.io.CreateJournal(description, pidfd, identity.PID == 0)
-	}
-	if err != nil {
-		c.warnNoJournal(err)
-		return
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	c.journal = j
-	j.Update(func(s *persist.State) { s.Session = c.req.Session })
-}
-
-// noteArrival prevents the recovery of a parent and its ancestors until done is called. A crash kills the copy of an
-// arriving child, and the parent would take that for the child's exit.
-func (r *commandRunner) noteArrival(parent int32) (done func()) {
-	var journals []*persist.Journal
-	for pid := parent; pid > 1; {
-		if c := r.sessions.placed(pid); c != nil {
-			journals = append(journals, c.journal)
-		}
-		own, _ := proc.RelativesOf(pid)
-		pid = own.Parent
-	}
-	add := func(n int) {
-		for _, j := range journals {
-			j.Update(func(s *persist.State) { s.Arrivals += n })
-		}
-	}
-	add(1)
-	return func() { add(-1) }
-}
-
 // recoverCommands resumes the commands of the previous rexecd that have a usable journal, and hangs up the others.
 // It leaves the commands that are still arriving to migrationHost.Readmit.
 func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifecycle.Token) bool) (err error) {
 	if r.store, err = keeper.NewShelf(); err != nil {
 		return err
 	}
-	var commands []*command
+	locks := r.recoverLocks(keep)
+	commands := r.loadAll(keep, locks)
+	intermediates, orphans := r.intermediates.findInherited(commands), r.procs.recorded(orphanRecord)
 	var placed []standin.Survivor
-	resumed, misled := map[int32]bool{}, r.procs.ancestorsOfIntermediates()
+	resumed := map[int32]bool{}
+	keepPlace := func(pid int32) {
+		own, _ := proc.RelativesOf(pid)
+		place := proc.Place{PID: pid, Parent: own.Parent, Group: own.Group, Session: own.Session}
+		resumed[pid], placed = true, append(placed, standin.Survivor{Place: place})
+	}
+	for pid := range intermediates {
+		keepPlace(pid)
+	}
+	for _, p := range orphans {
+		keepPlace(p.pid)
+	}
+	for _, c := range commands {
+		if c.journal.State().Exited { // its PID may belong to a newer command
+			continue
+		}
+		if resumed[c.p.pid] = true; c.identity.PID != 0 {
+			placed = append(placed, standin.Survivor{Place: c.identity, Children: c.family.Children})
+		}
+	}
+	if r.c.Places != nil {
+		r.c.Places.Adopt(placed)
+		defer r.c.Places.Start() // its reports must find the processes in the table
+	}
+	r.procs.hangUpInherited(resumed)
+	if len(commands)+len(resumed) > 0 && r.c.Freezer != nil {
+		r.procs.lease.expectRenewal(protocol.GraceTimeout)
+	}
+	for _, p := range orphans {
+		r.procs.restoreOrphan(p)
+	}
+	for _, unclaimed := range locks {
+		r.releaseAfterHangup(unclaimed)
+	}
+	r.resumeAll(commands, intermediates, arriving)
+	return nil
+}
+
+// resumeAll starts to serve recovered commands and intermediate surrogates.
+func (r *commandRunner) resumeAll(commands []*command, intermediates map[int32]*intermediate,
+	arriving func(lifecycle.Token) bool) {
+	for _, c := range commands {
+		if arriving(c.req.Session.Token) {
+			r.nodeLink.setPlaceholder(c.p.pid, c.p.alive())
+			r.procs.attach(c.p)
+			continue
+		}
+		c.restoreProcess()
+		defer r.tasks.Go(c.serveRecovered) // its frames may be for an intermediate surrogate
+	}
+	for pid, s := range intermediates {
+		r.nodeLink.setPlaceholder(pid, true)
+		s.mu.Lock()
+		r.tasks.Go(func() { // it blocks while the guests are frozen
+			defer s.mu.Unlock()
+			r.intermediates.hold(s, r.intermediates.newSignalForwarder(pid))
+		})
+	}
+}
+
+// loadAll returns the commands with usable journals, and removes their reservations from locks.
+func (r *commandRunner) loadAll(keep *keeper.Client, locks map[lifecycle.Token]reservations) (commands []*command) {
 	lost := false // a command may have started, and is not resumed
-	err = keep.EachSet(commandsName, func(set []*os.File) {
+	err := keep.EachSet(commandsName, func(set []*os.File) {
 		var c *command
 		var err error
 		if len(set) == 1 {
 			err = r.recoverStart(set[0])
 		} else {
-			c, err = r.load(set, misled)
+			c, err = r.load(set, locks)
 		}
 		if err != nil && !errors.Is(err, errNotStarted) {
 			lost = lost || !errors.Is(err, errObstacle)
@@ -164,12 +114,7 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifec
 			stdio.CloseAll(set...)
 			return
 		}
-		if commands = append(commands, c); c.journal.State().Exited { // its PID may belong to a newer command
-			return
-		}
-		if resumed[c.p.pid] = true; c.identity.PID != 0 {
-			placed = append(placed, standin.Survivor{Place: c.identity, Children: c.family.Children})
-		}
+		commands = append(commands, c)
 	})
 	for _, c := range commands {
 		r.forgetStart(c.req.Session.Token)
@@ -181,28 +126,11 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifec
 		r.log.Warn("cannot store command journals; commands will not survive a rexecd crash",
 			"op", "rexec", "err", err)
 	}
-	if r.c.Places != nil {
-		r.c.Places.Adopt(placed)
-		defer r.c.Places.Start() // its reports must find the processes in the table
-	}
-	r.procs.hangUpInherited(resumed)
-	if len(commands) > 0 && r.c.Freezer != nil {
-		r.procs.lease.expectRenewal(protocol.GraceTimeout)
-	}
-	for _, c := range commands {
-		if arriving(c.req.Session.Token) {
-			r.nodeLink.setPlaceholder(c.p.pid, c.p.alive())
-			r.procs.attach(c.p)
-			continue
-		}
-		c.restoreProcess()
-		r.tasks.Go(c.serveRecovered)
-	}
-	return nil
+	return commands
 }
 
-// load restores a command from its stored files, unless its PID is in misled. serveRecovered must follow.
-func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command, err error) {
+// load restores a command from its stored files. serveRecovered must follow.
+func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservations) (_ *command, err error) {
 	j, description, err := persist.Open(set)
 	if err != nil {
 		return nil, err
@@ -213,13 +141,15 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 		}
 	}()
 	var info commandInfo
-	state := j.State()
 	err = json.Unmarshal(description, &info)
-	if state.Handover.Committed { // the process may still be parked
-		_ = newProcess(info.PID, j.Files()[persist.Pidfd]).send(unix.SIGKILL, 0)
+	p := newProcess(info.PID, j.Files()[persist.Pidfd])
+	if err == nil {
+		err = r.settleHandover(j, p)
 	}
+	state := j.State()
+	reserved, hasLocks := locks[state.Session.Token]
 	starting := info.Identity.PID != 0 && !info.Migrated && state.Sent == 0
-	if starting && newProcess(info.PID, j.Files()[persist.Pidfd]).alive() && !r.c.Places.Started(info.PID) {
+	if starting && p.alive() && !r.c.Places.Started(info.PID) {
 		return nil, errNotStarted
 	}
 	switch {
@@ -227,8 +157,8 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 		return nil, err
 	case state.Obstacle() != "":
 		return nil, fmt.Errorf("%w: %s", errObstacle, state.Obstacle())
-	case misled[info.PID]:
-		return nil, errors.New("the surrogate of one of its descendants is lost")
+	case info.Request.Locks != "" && !hasLocks && p.alive() && !state.Exited:
+		return nil, errors.New("its inherited locks are lost")
 	}
 	info.Request.Session = state.Session
 	c := r.newCommand(info.From, &info.Request)
@@ -244,6 +174,10 @@ func (r *commandRunner) load(set []*os.File, misled map[int32]bool) (_ *command,
 	if err != nil {
 		c.io.Close()
 		return nil, err
+	}
+	if hasLocks {
+		c.registerLocks(reserved)
+		delete(locks, reserved.token)
 	}
 	r.sessions.restore(c, resume.Recover(j, state.Received, state.Sent))
 	return c, nil

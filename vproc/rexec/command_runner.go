@@ -30,6 +30,7 @@ type commandRunner struct {
 
 	terminals *stdio.TerminalTable
 	store     *keeper.Shelf // stores the journals; set by recoverCommands
+	lockStore *keeper.Shelf // likewise for reservations
 	commands  int           // number of running commands
 	shares    commandShares
 

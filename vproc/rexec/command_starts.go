@@ -33,7 +33,7 @@ func (c *command) storeStart() {
 	r.mu.Lock()
 	req := *c.req
 	r.mu.Unlock()
-	if c.startBox = r.takeStart(req.Session.Token); c.startBox != nil || r.store == nil || req.Locks != "" {
+	if c.startBox = r.takeStart(req.Session.Token); c.startBox != nil || r.store == nil {
 		return
 	}
 	b, err := req.Append(nil)

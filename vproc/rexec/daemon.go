@@ -44,7 +44,7 @@ type DaemonConfig struct {
 	Places  Places  // nil: every command gets a PID of this node
 	RunDir  string  // default /run/ssi; running commands are recorded in RunDir/rexec
 	Log     *slog.Logger
-	Retired <-chan os.Signal // makes Serve return once the daemon is unused; see keeper.Retired
+	Retired <-chan os.Signal // makes Serve return once that harms no process; see keeper.Retired
 	// Context is ctxnode.Spaces.Open. If this node has no access to remote devices, it returns -1 or is nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
 	// InView calls f in the mount namespace of the process space. If it is nil, no locks are reserved.
@@ -55,7 +55,8 @@ type DaemonConfig struct {
 // Its commands survive a restart of the node daemon, and most survive a crash of rexecd.
 type Daemon struct {
 	*daemonEnv
-	conns atomic.Int32 // number of connections being served
+	conns    atomic.Int32 // number of connections being served
+	requests atomic.Int32 // those that a restart would make fail
 
 	nodeLink      *nodeLink
 	runner        *commandRunner
@@ -75,10 +76,11 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		c.RunDir = "/run/ssi"
 	}
 	notes := proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")}
-	if err := os.MkdirAll(notes.Dir, 0o755); err != nil {
+	reaping := proc.Notes{Dir: filepath.Join(c.RunDir, "reaping")}
+	if err := errors.Join(os.MkdirAll(notes.Dir, 0o755), os.MkdirAll(reaping.Dir, 0o700)); err != nil {
 		return nil, err
 	}
-	d := assemble(c, notes)
+	d := assemble(c, notes, reaping)
 	if err := d.sessions.openHistory(filepath.Join(c.RunDir, "rexec-tokens")); err != nil {
 		d.Close()
 		return nil, err
@@ -89,12 +91,12 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 }
 
 // assemble creates the components of a Daemon. Each uses only earlier ones, except through the callbacks at the end.
-func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
+func assemble(c DaemonConfig, notes, reaping proc.Notes) *Daemon {
 	env := &daemonEnv{handlers: newHandlers(c.Node, ""), c: c, log: c.Log}
 	d := &Daemon{daemonEnv: env, nodeLink: newNodeLink(), journals: &journalStore{}}
 	programs := &programStore{dir: filepath.Join(c.RunDir, "idle")}
 	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, records: notes, hangups: newHangups(),
-		added: make(chan struct{}, 1), inherited: map[string]int32{}}
+		reaping: reaping, added: make(chan struct{}, 1), inherited: map[string]int32{}}
 	d.procs.lease = &guestLease{freezer: c.Freezer, log: c.Log, kill: d.procs.killGuests}
 	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, bound: make(chan struct{}, 1)}
 	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
@@ -190,6 +192,8 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		switch late := errors.Is(err, os.ErrDeadlineExceeded); {
 		case errors.Is(err, net.ErrClosed), late && d.unused(): // new clients wait for the next rexecd
 			return nil
+		case late && d.canHandOver():
+			return ErrHandOver
 		case late:
 			scheduleRetireCheck(l)
 		case err != nil:
@@ -217,6 +221,10 @@ func (d *Daemon) serve(conn net.Conn) {
 	if head[0] == protocol.ConnControl || head[0] == protocol.ConnGuestTunnel || head[0] == protocol.ConnOwnerTunnel {
 		// these are permanent and reconnect, so they do not delay retirement
 		uncount()
+	}
+	if head[0] == protocol.ConnOrder || head[0] == protocol.ConnShrink || head[0] == protocol.ConnSocketCall {
+		d.requests.Add(1)
+		defer d.requests.Add(-1)
 	}
 	switch head[0] {
 	case protocol.ConnControl:
@@ -307,21 +315,4 @@ func (d *Daemon) Fence(cause string) {
 	d.procs.killGuests()
 	d.failAll(protocol.Failf(errno.Fenced, d.c.Node, "lost contact with the cluster: %s", cause),
 		func(peer id.Node) bool { return peer != 0 })
-}
-
-// retirePoll is how often a retiring daemon checks whether it is unused.
-const retirePoll = 200 * time.Millisecond
-
-// scheduleRetireCheck makes the accept loop do that check after retirePoll, so that no connection can start during it.
-func scheduleRetireCheck(l net.Listener) {
-	_ = l.(*net.UnixListener).SetDeadline(time.Now().Add(retirePoll)) // fails only if l is closed
-}
-
-// unused reports whether no process would notice the end of the daemon.
-func (d *Daemon) unused() bool {
-	d.mu.Lock()
-	has := int(d.conns.Load()) + d.runner.commands + d.procs.running.Len() + d.sessions.byToken.Len() +
-		len(d.callers.byPID) + len(d.forwarders.active) + len(d.intermediates.byPID) + len(d.intermediates.expected)
-	d.mu.Unlock()
-	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
 }

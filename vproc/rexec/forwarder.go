@@ -89,9 +89,10 @@ func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 		set.mu.Lock()
 		delete(set.active, h)
 		set.mu.Unlock()
-		if h.end(); !whole && j.Migrated && !set.closing() {
+		if !whole && j.Migrated && !set.closing() {
 			set.childEvent(j.PID, childrenLost(at.Node))
 		}
+		h.end()
 	})
 	return nil
 }

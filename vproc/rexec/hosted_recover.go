@@ -29,6 +29,8 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 	if js.states, err = keeper.NewShelf(); err != nil {
 		return err
 	}
+	recovered := make(chan struct{})
+	defer close(recovered)
 	states := map[uint64][]*os.File{} // by the inode of journal.memfd
 	err = errors.Join(
 		keep.EachSet(callerStatesName, func(set []*os.File) {
@@ -37,7 +39,7 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 		}),
 		keep.Replace(callersName, js.store, func(set []*os.File) {
 			key := inodeOf(set[0])
-			ch.recoverJournal(set, states[key])
+			ch.recoverJournal(set, states[key], recovered)
 			delete(states, key)
 		}),
 		keep.PutShelf(callerStatesName, js.states))
@@ -57,8 +59,9 @@ func inodeOf(f *os.File) (inode uint64) {
 	return inode
 }
 
-// recoverJournal resumes the caller or output forwarder in a journal, if it is still needed. state may be nil.
-func (ch *callerHost) recoverJournal(files, state []*os.File) {
+// recoverJournal resumes the caller or output forwarder in a journal, if it is still needed. state may be nil. A
+// forwarder waits until all callers are recovered, because it passes child events to them.
+func (ch *callerHost) recoverJournal(files, state []*os.File, recovered <-chan struct{}) {
 	var p protocol.Progress
 	j, size := &journal{}, binary.Size(p)
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
@@ -82,7 +85,7 @@ func (ch *callerHost) recoverJournal(files, state []*os.File) {
 		}
 		stdio.CloseAll(files...)
 	case j.Forwarder: // start fails only if the command is gone
-		ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) })
+		ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { <-recovered; work() }) })
 	default:
 		ch.start(j, nil, nil)
 	}

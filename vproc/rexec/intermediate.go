@@ -131,18 +131,18 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 	for _, child := range it.c.Places.MirrorsOf(pid) { // they would get no more events
 		_ = it.c.Places.Mirror(pid, child, unix.WaitStatus(unix.SIGKILL))
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	it.hold(r, signals)
 	return nil
 }
 
-// hold keeps an intermediate surrogate until it is unneeded or its process returns. A restarted rexecd hangs it up.
+// hold keeps an intermediate surrogate until it is unneeded or its process returns. r.mu must be held.
 func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
-		_, _ = it.procs.records.Put(r.pid, pidfd, ""), unix.Close(pidfd)
+		_, _ = it.procs.records.Put(r.pid, pidfd, intermediateRecord), unix.Close(pidfd)
 	}
-	p, err := surrogate.HoldOnce(int(r.pid), func() { it.cleanUpIPC(r.pid) })
+	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
 	if err != nil {
 		it.log.Warn("cannot hold an intermediate surrogate; local relatives will see the process as killed",
 			"op", "migrate", "err", err)
@@ -168,11 +168,13 @@ func (it *intermediateTable) collect(r *intermediate, p *surrogate.Process) bool
 	if r.p.Load() != p || p == nil {
 		return false
 	}
-	it.procs.reap(p, func(ev childEvent) {
+	tell := func(ev childEvent) {
 		if r.command != nil && r.command.await(r.command.exited) { // an output forwarder has the link by then
 			ev.send(r.command.write)
 		}
-	})
+	}
+	it.procs.retell(r.pid, tell)
+	it.procs.reap(p, tell)
 	if own, _ := proc.RelativesOf(r.pid); !it.closing() && !poll.Closed(p.Done()) &&
 		(len(proc.Children(r.pid)) > 0 || it.parentWaits(own.Parent)) {
 		return true

@@ -14,9 +14,11 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -46,11 +48,13 @@ type callerLock struct {
 // reservations are the locks that a node holds for a command. The zero value holds none.
 type reservations struct {
 	initial []callerLock
-	held    map[callerLock]int // descriptors; owned by the goroutine of keepLocks once that runs
-	wanted  chan []callerLock  // capacity 1
-	stop    context.CancelFunc // nil before keepLocks
-	ended   chan struct{}      // closed when the locks are released
-	finish  func()             // releases them
+	token   lifecycle.Token
+	record  *keeper.Record          // see storedLocks
+	held    map[callerLock]*os.File // owned by the goroutine of keepLocks once that runs
+	wanted  chan []callerLock       // capacity 1
+	stop    context.CancelFunc      // nil before keepLocks
+	ended   chan struct{}           // closed when the locks are released
+	finish  func()                  // releases them
 }
 
 // endToken returns the token with which a relay waits for the end of a command. No session has it.
@@ -78,23 +82,36 @@ func (c *command) reserveInherited() *Failure {
 	if err := json.Unmarshal([]byte(c.req.Locks), &r.initial); err != nil {
 		return protocol.Failf(errno.Invalid, runner.c.Node, "%s: decode the inherited locks: %v", c.req.Name(), err)
 	}
-	r.held, r.wanted, r.ended = map[callerLock]int{}, make(chan []callerLock, 1), make(chan struct{})
 	runner.mu.Lock()
 	session := c.req.Session
-	runner.lockHolders[endToken(session.Token)] = r.ended
 	runner.mu.Unlock()
-	r.finish = func() {
-		c.setLocks(nil)
-		runner.mu.Lock()
-		defer runner.mu.Unlock()
-		delete(runner.lockHolders, endToken(session.Token))
-		close(r.ended)
-	}
+	c.registerLocks(reservations{token: session.Token, initial: r.initial, held: map[callerLock]*os.File{},
+		record: runner.lockStore.NewRecord()})
 	// A lock that is missing while the caller lives was released on purpose, or cannot be reached from this node.
 	if !c.setLocks(r.initial) && c.from != 0 && c.committed == nil && !runner.existsOn(c.from, session.Caller) {
 		return protocol.Failf(errno.Unavailable, runner.c.Node, "%s: an inherited lock was lost", c.req.Name())
 	}
 	return nil
+}
+
+// registerLocks gives the command new or recovered reservations. keepLocks or abandon must follow.
+func (c *command) registerLocks(locks reservations) {
+	r, runner := &c.locks, c.runner
+	*r = locks
+	r.wanted, r.ended = make(chan []callerLock, 1), make(chan struct{})
+	r.finish = func() {
+		r.releaseExcept(nil)
+		r.record.Drop()
+		runner.mu.Lock()
+		defer runner.mu.Unlock()
+		if key := endToken(r.token); runner.lockHolders[key] == r.ended { // the command may have started again
+			delete(runner.lockHolders, key)
+		}
+		close(r.ended)
+	}
+	runner.mu.Lock()
+	defer runner.mu.Unlock()
+	runner.lockHolders[endToken(r.token)] = r.ended
 }
 
 // existsOn reports whether another node confirms that it has a process.
@@ -171,11 +188,11 @@ func (c *command) keepLocks() {
 // lost reports whether a locked file in /dev/shm has ended with its home. No node grants a lock there until the
 // reservation is released.
 func (r *reservations) lost() bool {
-	for l, fd := range r.held {
+	for l, f := range r.held {
 		if l.File.Kind == api.KindCFS {
 			continue
 		}
-		if _, err := sys.CFSAlias(fd); errors.Is(err, unix.ENOLINK) {
+		if _, err := sys.CFSAlias(int(f.Fd())); errors.Is(err, unix.ENOLINK) {
 			return true
 		}
 	}
@@ -194,21 +211,27 @@ func (c *command) setLocks(locks []callerLock) (complete bool) {
 			err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.CFSLock, From: l.PID, For: sys.CFSNoPID})
 		}
 		if err == nil {
-			held[l] = fd
+			_ = unix.SetNonblock(fd, false) // or the runtime would poll the file system
+			held[l] = os.NewFile(uintptr(fd), "reserved lock")
 			continue
 		}
 		_, complete = unix.Close(fd), false
 		c.runner.log.Warn("cannot reserve an inherited lock; it will be lost if the caller's node fails",
 			"op", "rexec", "command", c.req.Name(), "source", l.File.Source, "err", err)
 	}
-	for l, fd := range held {
+	c.locks.releaseExcept(locks)
+	c.storeLocks()
+	return complete
+}
+
+func (r *reservations) releaseExcept(locks []callerLock) {
+	for l, f := range r.held {
 		if !slices.Contains(locks, l) {
-			_, _ = unix.IoctlRetInt(fd, sys.CFSLetGo) // close(2) also releases it, but later
-			_ = unix.Close(fd)
-			delete(held, l)
+			_, _ = unix.IoctlRetInt(int(f.Fd()), sys.CFSLetGo) // the last close(2) also releases it, but later
+			_ = f.Close()
+			delete(r.held, l)
 		}
 	}
-	return complete
 }
 
 // openShared opens a file through any mount of its file system. It returns -1 with an error.

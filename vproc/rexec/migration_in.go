@@ -72,7 +72,7 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 
 func (in *incoming) Recoverable(dump *image.Process) bool {
 	if in.from != 0 {
-		return in.intermediate == nil && in.locks.ended == nil
+		return in.intermediate == nil
 	}
 	mirrored := func(c *image.Child) bool { return !in.runner.isHome(c.Pid) }
 	return in.hostedCaller() != nil && !slices.ContainsFunc(dump.Children, mirrored)
@@ -256,6 +256,7 @@ func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
 	}
+	c.runner.procs.recordOrphan(c.p)
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}

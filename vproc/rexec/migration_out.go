@@ -96,12 +96,12 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 			return child.Status == nil && runner.isHome(child.Pid) && !inGroup(child.Pid)
 		}))
 	if !reports && !runner.intermediates.needed(pid, inGroup) {
-		c.journal.Commit(to, token, h.stdin)
+		c.journal.SetHandover(persist.Handover{Committed: true, Node: to, Token: token}, h.stdin)
 		c.migrated.Store(h) // from now on, the exit is reported as a migration
 		p.End()
 		return nil
 	}
-	c.journal.Update(func(s *persist.State) { s.Intermediate = true })
+	c.journal.SetHandover(persist.Handover{Intermediate: true, Reports: reports, Node: to, Token: token}, h.stdin)
 	var reporter *command
 	if reports {
 		reporter = c
@@ -110,9 +110,11 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 		if reporter != nil {
 			h.intermediateDone = r.done
 		}
+		c.journal.Update(func(s *persist.State) { s.Handover.Committed = true })
 		c.migrated.Store(h)
 	})
 	if err != nil {
+		c.journal.SetHandover(persist.Handover{}, nil)
 		_ = h.stdin.Close()
 	}
 	return err
@@ -159,7 +161,7 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 // announceAbort lets the caller send again. It is harmless if the caller is not paused. c.announceMu must be held.
 func (c *command) announceAbort() {
 	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
-	c.journal.Update(func(s *persist.State) { s.Migrating, s.Intermediate = false, false })
+	c.journal.Update(func(s *persist.State) { s.Migrating = false })
 }
 
 // streams identifies the pipes and terminal that connect the process to its caller.
@@ -253,6 +255,7 @@ func (c *command) handOver(h *handover) {
 		c.runner.intermediates.exitedAtHome(c.identity.PID)
 		return
 	}
+	c.journal.Update(func(s *persist.State) { s.Handover.Reports = false })
 	c.io.EndTTY()
 	c.awaitOutputs()
 }

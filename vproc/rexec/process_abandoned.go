@@ -5,8 +5,10 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"os"
+	"strings"
 
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
@@ -16,19 +18,40 @@ func sessionDigest(token [protocol.TokenSize]byte) string {
 	return fmt.Sprintf("%x", sha256.Sum256(token[:]))
 }
 
-// ancestorsOfIntermediates returns the ancestors of the previous rexecd's intermediate surrogates. They would mistake
-// the end of a surrogate for that of its process.
-func (pt *processTable) ancestorsOfIntermediates() map[int32]bool {
-	ancestors := map[int32]bool{}
-	_ = pt.records.Each(func(pid int32, pidfd *os.File, digest string) { // hangUpInherited logs the error
-		if _ = pidfd.Close(); digest != "" {
+// The record of a command is its sessionDigest. The records of other processes start with one of these.
+const (
+	intermediateRecord = "intermediate"
+	orphanRecord       = "orphan-" // followed by the sessionDigest; see command.orphaned
+)
+
+// recordOrphan makes the next rexecd keep a process that has lost its home node.
+func (pt *processTable) recordOrphan(p *process) {
+	_ = sys.Control(p.pidfd, func(fd int) error { // without a record, it is not hung up either
+		return pt.records.Put(p.pid, fd, orphanRecord+p.session)
+	})
+}
+
+// recorded returns the processes whose records start with a prefix. The rest of each record is its session.
+func (pt *processTable) recorded(prefix string) (found []*process) {
+	_ = pt.records.Each(func(pid int32, pidfd *os.File, record string) { // hangUpInherited logs the error
+		session, ok := strings.CutPrefix(record, prefix)
+		if !ok {
+			_ = pidfd.Close()
 			return
 		}
-		for r, ok := proc.RelativesOf(pid); ok && !ancestors[r.Parent]; r, ok = proc.RelativesOf(r.Parent) {
-			ancestors[r.Parent] = true
-		}
+		p := newProcess(pid, pidfd)
+		p.session, found = session, append(found, p)
 	})
-	return ancestors
+	return found
+}
+
+// restoreOrphan adds a result of recorded(orphanRecord) to the table, and closes its pidfd as command.serve does.
+func (pt *processTable) restoreOrphan(p *process) {
+	own, _ := proc.RelativesOf(p.pid)
+	p.guest, p.group, pt.inherited[p.session] = true, own.Group, p.pid
+	pt.nodeLink.setPlaced(p.pid, p.group != 0)
+	pt.add(p)
+	_ = p.pidfd.Close()
 }
 
 // hangUpInherited hangs up the previous rexecd's commands that were not resumed. Their records stay for endAbandoned.
@@ -72,7 +95,7 @@ func (pt *processTable) endAbandoned(token [protocol.TokenSize]byte) bool {
 		defer cancel()
 		return poll.WaitExit(pid, ctx.Done())
 	}
-	if recorded != digest || exits() { // it may be handling SIGHUP
+	if strings.TrimPrefix(recorded, orphanRecord) != digest || exits() { // it may be handling SIGHUP
 		return true
 	}
 	newProcess(pid, pidfd).kill()

@@ -1,17 +1,13 @@
 package rexec
 
 import (
-	"errors"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/lifecycle"
-	"ssi/vproc/surrogate"
 	"ssi/vproc/usage"
 )
 
@@ -22,7 +18,8 @@ type processTable struct {
 
 	parentWaits  func(parent int32) bool // see intermediateTable.parentWaits
 	placedExited func()                  // called when a process with its caller's PID has exited
-	records      proc.Notes              // the processes that a restarted rexecd must hang up
+	records      proc.Notes              // the processes that a restarted rexecd must resume or hang up
+	reaping      proc.Notes              // see reap
 	hangups      *hangups
 	running      lifecycle.Processes[*process]
 	added        chan struct{} // wakes sweep; capacity 1
@@ -37,6 +34,11 @@ func (pt *processTable) attach(p *process) {
 		pt.log.Warn("cannot record a command; it will not be hung up if rexecd crashes",
 			"op", "rexec", "pid", p.pid, "err", err)
 	}
+	pt.add(p)
+}
+
+// add adds p to the table.
+func (pt *processTable) add(p *process) {
 	pt.mu.Lock()
 	fenced := pt.fenced != ""
 	p.inode = inodeOf(p.pidfd)
@@ -93,32 +95,6 @@ func (pt *processTable) report(e proc.Exit) {
 		pt.ended(p, e)
 	default:
 		p.post(e.Status)
-	}
-}
-
-// reap collects the state changes of a surrogate's children, and reports whether any children remain. It calls tell
-// for children whose home is this node; the others are commands in the table.
-func (pt *processTable) reap(p *surrogate.Process, tell func(childEvent)) bool {
-	for {
-		before, _ := usage.Read(p.PID)
-		n, ws, used, err := p.Reap()
-		if n <= 0 {
-			return !errors.Is(err, unix.ECHILD)
-		}
-		ev := childEvent{childStatus: childStatus{int32(n), ws}}
-		if after, _ := usage.Read(p.PID); ws.Exited() || ws.Signaled() {
-			// the kernel does not count usage on other nodes
-			ev.Used = usage.From(&used).Max(usage.Usage{
-				User:   after.Children.User - before.Children.User - usage.Tick,
-				System: after.Children.System - before.Children.System - usage.Tick})
-		}
-		if pt.isHome(ev.PID) {
-			pt.cleanUpIPC(ev.PID)
-			tell(ev)
-		} else {
-			pt.report(proc.Exit{PID: ev.PID, Status: ws, UserTime: used.Utime.Nano() / 1e3,
-				SystemTime: used.Stime.Nano() / 1e3, MaxRSS: used.Maxrss})
-		}
 	}
 }
 

@@ -3,7 +3,6 @@ package surrogate
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -64,18 +63,6 @@ func (t *tracee) take(fd int, name string) (*os.File, error) {
 		return nil, err
 	}
 	return os.NewFile(uintptr(own), name), nil
-}
-
-// Reap is wait4(2) for any news of its children; the PID is 0 if there is none.
-func (p *Process) Reap() (pid int, ws unix.WaitStatus, used unix.Rusage, err error) {
-	err = p.do(func(t *tracee) error {
-		status, usage := make([]byte, 8), inject.Bytes(used)
-		pid, err = t.call(unix.SYS_WAIT4, -1, status, unix.WNOHANG|unix.WUNTRACED|unix.WCONTINUED|unix.WALL, usage)
-		ws = unix.WaitStatus(binary.NativeEndian.Uint32(status))
-		_, _ = binary.Decode(usage, binary.NativeEndian, &used) // it has that size
-		return err
-	})
-	return pid, ws, used, err
 }
 
 // Fork has it make a process of a PID that runs sys.Idle as root: its child, or with orphan one of init. Only root

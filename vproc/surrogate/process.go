@@ -46,17 +46,10 @@ type Process struct {
 // Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
 // when it has ended, before its parent can know that.
 func Hold(pid int, ended func()) (*Process, error) {
+	kept := keptSignals
 	if HasOwnFilter(pid) {
-		return trace(pid, 0, ended)
+		kept = 0
 	}
-	return trace(pid, keptSignals, ended)
-}
-
-// HoldOnce is like Hold for a surrogate that will get no other tracer. If this one dies, signals have their default
-// action.
-func HoldOnce(pid int, ended func()) (*Process, error) { return trace(pid, 0, ended) }
-
-func trace(pid int, kept uint64, ended func()) (*Process, error) {
 	if !Is(pid) {
 		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}

@@ -171,7 +171,7 @@ func (t *tracee) aim(nr int, args [6]uint64) error {
 	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCall, nr, args))
 }
 
-// call has it make a system call. Arguments that are bytes are copied there, and of wait4(2) back. They take the
+// call has it make a system call. Arguments that are bytes are copied there, and of waitid(2) back. They take the
 // place of what execve(2) has put on its stack, for that page it has anyway.
 func (t *tracee) call(nr int, args ...any) (int, error) {
 	var words [6]uint64
@@ -206,7 +206,7 @@ func (t *tracee) call(nr int, args ...any) (int, error) {
 		return 0, unix.Errno(-result)
 	}
 	for i, arg := range args {
-		if b, is := arg.([]byte); is && nr == unix.SYS_WAIT4 {
+		if b, is := arg.([]byte); is && nr == unix.SYS_WAITID {
 			if _, err := unix.PtracePeekData(t.PID, uintptr(words[i]), b); err != nil {
 				return 0, ErrEnded
 			}

@@ -26,7 +26,8 @@ const (
 
 // The layout of a Caller's memory file. It starts with a callerHeader and ends with the request, which is not mapped.
 const (
-	frameAt         = 2 << 10
+	signalsAt       = 2 << 10
+	frameAt         = signalsAt + 32*MaxSignals
 	readAt          = frameAt + protocol.HeadSize + protocol.MaxData
 	callerBacklogAt = readAt + protocol.MaxData
 	returnedAt      = callerBacklogAt + resume.Window
@@ -52,6 +53,8 @@ type callerState struct {
 	unsentEOF bool        // the same for the end of the input
 	transfers [2]transfer // by direction
 	migration migrationState
+
+	signalsAdded, signalsHandled uint64
 
 	result     [64]byte // the KindExit and KindClosed frames that were handled
 	resultSize int
@@ -140,7 +143,7 @@ func OpenCaller(config CallerConfig, files []*os.File, published protocol.Progre
 func (c *Caller) mapMemory() (err error) {
 	c.memory = int(c.files[0].Fd())
 	if c.mem, err = unix.Mmap(c.memory, 0, requestAt, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err == nil {
-		c.head = sys.Overlay[callerHeader](c.mem[:frameAt])
+		c.head = sys.Overlay[callerHeader](c.mem[:signalsAt])
 	}
 	return err
 }
@@ -229,6 +232,9 @@ func (c *Caller) Backlog() []byte { return c.mem[callerBacklogAt:returnedAt] }
 func (c *Caller) Sent(frame []byte) {
 	c.update(func(s *callerState) {
 		s.migration.noteSent(frame)
+		if protocol.Kind(frame[0]) == protocol.KindInfo {
+			s.signalsHandled = min(s.signalsHandled+1, s.signalsAdded)
+		}
 		if s.Sent += uint64(len(frame)); c.sending != nil {
 			c.sending(s, frame)
 		}

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
@@ -46,7 +45,7 @@ const (
 	Control // the socket to the session leader
 	Master
 	Slave
-	UnreadInput // the read end of Stdin, after Commit
+	UnreadInput // the read end of Stdin, after SetHandover
 	firstStage  // both ends of a staging pipe for each output, and then for the input
 	fileCount   = firstStage + 2*(outputCount+1)
 )
@@ -108,9 +107,6 @@ func Open(set []*os.File) (j *Journal, description []byte, err error) {
 			_, j.files[i] = f.Close(), nil
 		}
 	}
-	if !j.State().Handover.Committed { // the daemon may have died in Commit
-		_, j.files[UnreadInput] = j.files[UnreadInput].Close(), nil
-	}
 	return j, description, nil
 }
 
@@ -167,16 +163,21 @@ func (j *Journal) Release(indexes ...int) {
 	})
 }
 
-// Commit commits the command's migration to a node. The next rexecd kills the process if it is still here.
-// unreadInput may be nil.
-func (j *Journal) Commit(to id.Node, token [protocol.TokenSize]byte, unreadInput *os.File) {
-	if unreadInput != nil {
-		j.locked(func() {
+// SetHandover records the commit of the command's migration. unreadInput may be nil.
+func (j *Journal) SetHandover(h Handover, unreadInput *os.File) {
+	j.locked(func() {
+		if j.files[UnreadInput] != unreadInput {
 			j.files[UnreadInput] = unreadInput
 			j.storeAgain()
-		})
-	}
-	j.Update(func(s *State) { s.Handover = Handover{Committed: true, Node: to, Token: token} })
+		}
+	})
+	j.Update(func(s *State) { s.Handover = h })
+}
+
+// Resumable reports whether the next rexecd could resume the command now.
+func (j *Journal) Resumable() (can bool) {
+	j.locked(func() { can = j.box != nil && j.head.states[j.head.current.Load()].Obstacle() == "" })
+	return can
 }
 
 // Drop closes all stored copies, so the command can no longer be resumed.

@@ -29,7 +29,6 @@ type State struct {
 
 	CanKeepLink   bool  // see protocol.KindMigrationAck
 	Migrating     bool  // the caller was told of a migration that has not been aborted
-	Intermediate  bool  // with Migrating: the process is becoming an intermediate surrogate
 	Attempt       uint8 // the number of the last migration that the caller was told of
 	Arrivals      int   // number of descendants whose uncommitted copies are on this node
 	SignalsQueued bool  // rexecd holds signals that exceed RLIMIT_SIGPENDING
@@ -52,9 +51,11 @@ type Input struct {
 
 // Handover describes the command's migration to another node, and what the caller has been told of it.
 type Handover struct {
-	Committed bool
-	Node      id.Node
-	Token     [protocol.TokenSize]byte
+	Committed    bool
+	Intermediate bool // the commit is the execution of an intermediate surrogate, and precedes Committed
+	Reports      bool // the link carries the child events of that surrogate
+	Node         id.Node
+	Token        [protocol.TokenSize]byte
 
 	Returned    int // bytes of unread input
 	ReturnedEOF bool
@@ -83,8 +84,8 @@ func (s *State) Obstacle() string {
 	switch {
 	case s.failed:
 		return "its caller was told that it has failed"
-	case s.Intermediate || s.Arrivals > 0:
-		return "it or a descendant was migrating"
+	case s.Arrivals > 0:
+		return "a descendant was arriving"
 	case s.SignalsQueued || s.frameSize < 0:
 		return "a real-time signal or terminal input was being delivered"
 	}

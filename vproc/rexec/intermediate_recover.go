@@ -1,0 +1,73 @@
+package rexec
+
+import (
+	"bytes"
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/surrogate"
+)
+
+// settleHandover decides a commit during which the previous rexecd died, and updates the journal.
+func (r *commandRunner) settleHandover(j *persist.Journal, p *process) error {
+	h := j.State().Handover
+	if h.Intermediate && !h.Committed {
+		if !poll.Until(r.ctx, protocol.GraceTimeout, func() bool { return !mayExecute(p.pid) }) {
+			_ = p.send(unix.SIGKILL, 0)
+			return errors.New("it may be about to become an intermediate surrogate")
+		}
+		h.Committed = p.alive() && surrogate.Is(int(p.pid))
+	}
+	switch {
+	case !h.Committed:
+		unread := j.Files()[persist.UnreadInput]
+		j.SetHandover(persist.Handover{}, nil)
+		_ = unread.Close() // if there is one
+	case h.Intermediate:
+		j.Update(func(s *persist.State) { s.Handover.Committed, s.Exited = true, true })
+	default: // the process may still be parked
+		_ = p.send(unix.SIGKILL, 0)
+	}
+	return nil
+}
+
+// mayExecute reports whether a process is running or in execve(2).
+func mayExecute(pid int32) bool {
+	call, _ := proc.File(int(pid), "syscall") // empty if it has exited
+	return bytes.HasPrefix(call, []byte("running")) || bytes.HasPrefix(call, []byte("59 "))
+}
+
+// findInherited adds the intermediate surrogates of the previous rexecd to the table, and links them to the recovered
+// commands that report their children. hold must be called for each.
+func (it *intermediateTable) findInherited(commands []*command) map[int32]*intermediate {
+	found := map[int32]*intermediate{}
+	add := func(pid int32) {
+		if found[pid] == nil && surrogate.Is(int(pid)) {
+			found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
+		}
+	}
+	for _, p := range it.procs.recorded(intermediateRecord) {
+		add(p.pid)
+		_ = p.pidfd.Close()
+	}
+	for _, c := range commands {
+		h := c.journal.State().Handover
+		if !h.Intermediate || !c.p.alive() {
+			continue
+		}
+		if add(c.p.pid); h.Reports && found[c.p.pid] != nil {
+			found[c.p.pid].command, c.migrated.Load().intermediateDone = c, found[c.p.pid].done
+		}
+	}
+	it.mu.Lock()
+	defer it.mu.Unlock()
+	for pid, r := range found {
+		it.byPID[pid] = r
+	}
+	return found
+}
