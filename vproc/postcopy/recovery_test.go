@@ -42,20 +42,26 @@ func startTransfer(t *testing.T) *transfer {
 	old.ask("fill()")
 	x.source.ask("lend", old.cmd.Process.Pid)
 	memory := fmt.Sprintf("/proc/%d/mem", old.cmd.Process.Pid)
-	for _, pid := range must(proc.Numbers("/proc")) {
-		if r, _ := proc.RelativesOf(int32(pid)); int(r.Parent) != os.Getpid() {
-			continue
-		}
-		if file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/1", pid)); file == memory {
-			x.holder = pid
-		}
-	}
+	x.holder = childOf(os.Getpid(), func(pid int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/1", pid))
+		return file == memory
+	})
 	if x.holder == 0 {
 		t.Fatal("no process holds the memory")
 	}
 	old.kill()
 	x.restore()
 	return x
+}
+
+// childOf returns a matching child of a process, or 0.
+func childOf(parent int, match func(pid int) bool) int {
+	for _, pid := range must(proc.Numbers("/proc")) {
+		if r, _ := proc.RelativesOf(int32(pid)); int(r.Parent) == parent && match(pid) {
+			return pid
+		}
+	}
+	return 0
 }
 
 // restore starts a process that lacks all pages.
@@ -125,6 +131,26 @@ func TestKillAfterReceive(t *testing.T) {
 			x.target.ask("resume")
 			x.finish()
 		})
+	}
+}
+
+// TestSignalByName: pkill -f also signals the rescuer, which has the daemon's command line. A stopped rescuer must not
+// keep the daemon's descriptors open.
+func TestSignalByName(t *testing.T) {
+	for _, signal := range []unix.Signal{unix.SIGSTOP, unix.SIGKILL} {
+		x := startTransfer(t)
+		rescuer := 0
+		testkit.Eventually(t, "the rescuer runs", func() bool {
+			rescuer = childOf(x.target.cmd.Process.Pid, func(pid int) bool {
+				name, _ := proc.File(pid, "comm")
+				return string(name) == "ssi-rescuer\n"
+			})
+			return rescuer != 0
+		})
+		testkit.Must(t, unix.Kill(rescuer, signal))
+		x.target.restart() // waits until the connection to the store is closed
+		x.target.ask("resume")
+		x.finish()
 	}
 }
 
