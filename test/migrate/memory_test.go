@@ -1,10 +1,8 @@
 package migrate_test
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -78,14 +76,19 @@ ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^
 	testkit.Must(t, c.Delay(c.Context(), 1, 3, 20*time.Millisecond))
 	c.Expect(nil, harness.DialogPrelude+`run /srv/churn 16 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
 ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
+	awaitNoTransfers(c)
+}
+
+// awaitNoTransfers waits until post-copy has left no descriptor or process on any node.
+func awaitNoTransfers(c *harness.Cluster) {
+	c.T.Helper()
 	for n := id.Node(1); n <= 3; n++ {
-		testkit.Eventually(t, "rexecd has closed its userfaultfds", func() bool {
-			return !strings.Contains(c.Must(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"), "userfaultfd")
-		})
+		c.WaitMatch(n, `ls -l /proc/$(pgrep -P 1 -xf 'ssi rexecd')/fd/ | grep -E 'userfaultfd|ssi-pull'
+pgrep -lx ssi-holder; pgrep -lx ssi-rescuer; echo end`, "^end\n$")
 	}
 }
 
-// TestMemoryLosses: post-copy survives node daemon restarts. A process whose pages are lost is killed.
+// TestMemoryLosses: post-copy survives daemon restarts. A process whose pages are lost is killed.
 func TestMemoryLosses(t *testing.T) {
 	t.Parallel()
 	c := startChurning(t)
@@ -104,7 +107,9 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 		c.Must(1, "touch", "/tmp/go")
 		c.WaitMatch(1, "cat /tmp/said", want)
 	}
-	lacking(3, "ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end", `^ok \d+\n(its child is ok\n){2}status 0\n$`,
+	const verify = "ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end"
+	const intact = `^ok \d+\n(its child is ok\n){2}status 0\n$`
+	lacking(3, verify, intact,
 		func(child, _ string) {
 			for n := id.Node(2); n <= 3; n++ {
 				c.WaitMatch(3, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]") // it still lacks pages
@@ -117,28 +122,48 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 		})
 	c.WaitServing(harness.FirstNodes(3))
 
-	losses := []struct {
-		to, node           id.Node
-		role, says, status string
-	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "(137|255)"},
-		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
-	if !allMoves() {
-		losses = append(losses[:2], losses[3])
-	}
-	for _, loss := range losses {
-		lacking(loss.to, "end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
-			if loss.role != "" {
-				c.KillDaemon(loss.node, loss.role)
-			} else {
-				testkit.Must(t, c.Crash(c.Context(), loss.node))
+	for _, to := range []id.Node{1, 3} {
+		if to == 3 && testing.Short() { // TestRexecdKillsDuringPostCopy has a target other than home
+			break
+		}
+		lacking(to, verify, intact, func(child, _ string) {
+			for _, n := range []id.Node{to, 2} {
+				c.WaitMatch(to, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]")
+				c.KillDaemon(n, "rexecd")
 			}
-			c.WaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
 		})
-		testkit.ExpectFailure(t, fmt.Sprintf("a process does not survive the loss of %s on node %d during post-copy",
-			cmp.Or(loss.role, "power"), loss.node),
-			c.Must(1, "cat", "/tmp/said") != "status 0\n")
-		if loss.node == loss.to {
-			c.WaitLog(2, "node "+loss.to.String()+" abandoned the transfer")
+	}
+	if !testing.Short() {
+		for n := id.Node(2); n <= 3; n++ { // PID 1 restarts a stopped daemon
+			lacking(3, verify, intact, func(string, string) { c.StopDaemon(n, "rexecd") })
 		}
 	}
+	awaitNoTransfers(c)
+
+	lacking(3, "end 2>/dev/null", "^status 137\n$", func(child, orphan string) {
+		testkit.Must(t, c.Crash(c.Context(), 2))
+		c.WaitLog(3, "the rest of its memory is lost", "node 2 has left", child, orphan)
+	})
+	testkit.ExpectFailure(t, "a process does not survive the loss of power on node 2 during post-copy",
+		c.Must(1, "cat", "/tmp/said") != "status 0\n")
+}
+
+// TestRexecdKillsDuringPostCopy: a process that leaves home survives rexecd on both nodes while it and its children
+// fork, remap, unmap and wait for pages.
+func TestRexecdKillsDuringPostCopy(t *testing.T) {
+	t.Parallel()
+	c := startChurning(t)
+	testkit.Must(t, c.Delay(c.Context(), 1, 2, 150*time.Millisecond))
+	c.RunLogin(1, harness.DialogPrelude+`run /srv/churn 128 calm 2>/dev/null; C=$(ask migrate 2 child)
+echo $C >child; ask fork; kill -USR1 $C; head -1 <&4; end`, "tee", "/tmp/script")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
+	c.WaitMatch(1, "cat /tmp/child", `^\d+\n$`)
+	c.WaitMatch(2, "pgrep -cx churn", "^4\n$")
+	for _, n := range []id.Node{2, 1, 2} {
+		c.WaitMatch(2, "pgrep -cx ssi-rescuer", "^1\n$") // the transfer continues
+		c.KillDaemon(n, "rexecd")
+	}
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitMatch(1, "cat /tmp/said", `^ok \d+\nits child is ok\nstatus 0\n$`)
+	awaitNoTransfers(c)
 }
