@@ -8,17 +8,21 @@
 // execve(2) or exit.
 //
 // Once a userfaultfd is closed, missing pages read as zeros. A Pull that cannot continue therefore kills the processes
-// that lack pages; any process that it misses gets SIGBUS on each missing page. PID 1 stores the files (recovery.go),
-// so that a daemon restarted after a crash can do the same.
+// that lack pages; any process that it misses gets SIGBUS on each missing page.
 //
-// A Pull has one goroutine for the connection, one for pacing and one per address space. A Loan has a thread that
-// holds the memory. Serve runs in the caller's goroutine. Pull.mu guards a Pull and its address spaces, and is held
-// from reading an event until the event is recorded. Service.mu is a leaf lock.
+// Transfers survive a crash of either daemon. PID 1 stores their files (store.go), and the next daemon continues them
+// (recovery.go). The kernel writes each userfaultfd message to a shared mapping (record.go), from which events go to
+// the journal of their address space (journal.go). A sys.Rescuer saves the userfaultfd of a child that is not yet
+// stored.
+//
+// A Pull has one goroutine for the connection, one for pacing, one for its rescuer and one per address space. A Loan
+// has a process that holds the memory and, if it was recovered, a goroutine that closes it. Serve runs in the caller's
+// goroutine. Pull.mu guards a Pull and its address spaces, and is held from reading an event until the event is
+// journalled. Service.mu is a leaf lock.
 //
 // A Pull fails after Patience without a page. It allows maxSpaces address spaces and maxAsked requests in flight. The
 // kernel does not order events from different threads (see window) and omits some (InstallGuard, WipeOnFork).
-// Core dumps and readers of proc_pid_mem(5) do not wait for missing pages. A child's userfaultfd is not stored until a
-// few system calls after the fork.
+// Core dumps and readers of proc_pid_mem(5) do not wait for missing pages.
 //
 // The package must never close the userfaultfd of a process that lacks pages and can still run, or serve pages to any
 // node but the target.
