@@ -57,8 +57,9 @@ func TestRexecdKilled(t *testing.T) {
 			for n in 3 2 1; do migrate $n $P >/dev/null; ask $n; done; end`, "a b 3 2 1 status 0"},
 		"inherited-lock": {`(flock 8; exec onnode 2 sh -c '/srv/pause; flock -n /srv/lock true || echo held') 8>/srv/lock
 			flock /srv/lock echo free`, "held free"},
-		"departed-child": {`run sh -c 'setsid sleep 9008 >&- 2>&- & read a; echo $!; wait $! 2>&-'; child=$(ask)
-			{ migrate -t 2 $P && migrate 3 $child; } >/dev/null; /srv/pause; kill $child; end`, "status 143"},
+		"departed-child": {`run sh -c 'sleep 9008 >&- 2>&- & read a; echo $!; read a; echo b; wait $! 2>&-'
+			child=$(ask); asleep $child; { migrate -t 2 $P $child && migrate 3 $child; } >/dev/null
+			ask; /srv/pause; kill $child; end`, "b status 143"},
 		"child": {`run sh -c 'setsid sleep 9003 >&- 2>&- & read a; echo $!; read a; echo b; wait $! 2>&-'
 			child=$(ask); migrate 2 $P >/dev/null; ask; /srv/pause; kill $child; end`, "b status 143"},
 	}

@@ -1,6 +1,7 @@
 package inject
 
 import (
+	"cmp"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -12,7 +13,7 @@ import (
 // before its first instruction, and all that is left to do with it is Detach, or Reopen.
 func (p *Process) Exec(path string, argv, env []string) error {
 	t := p.Main()
-	if err := t.tracee().SetOptionsUnfiltered(unix.PTRACE_O_TRACEEXEC); err != nil {
+	if err := t.tracee().SetOptionsUnfiltered(p.options() | unix.PTRACE_O_TRACEEXEC); err != nil {
 		return err
 	}
 	var b Batch
@@ -42,7 +43,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 // Reopen lets the program of Exec make calls, as if it had just been seized.
 func (p *Process) Reopen() (err error) {
 	main := p.Main()
-	*p = Process{PID: p.PID, Threads: []*Thread{main}, heard: map[int]unix.WaitStatus{}}
+	*p = Process{PID: p.PID, bound: p.bound, Threads: []*Thread{main}, heard: map[int]unix.WaitStatus{}}
 	main.Rseq = Rseq{}
 	if p.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		return err
@@ -76,8 +77,17 @@ func (p *Process) Give(files []*os.File) error {
 	return p.Main().Run(&b)
 }
 
-// Bind has it end with its tracer, until it executes a program or unbind is called.
-func (p *Process) Bind() (unbind func()) {
-	_ = p.Main().tracee().SetOptionsUnfiltered(unix.PTRACE_O_EXITKILL) // else it was killed
-	return func() { _ = p.Main().tracee().SetOptionsUnfiltered(0) }
+// Bind makes the process die with its tracer, until Unbind, Release or Detach.
+func (p *Process) Bind() {
+	p.bound = true
+	_ = p.Main().tracee().SetOptionsUnfiltered(p.options()) // fails only if the process was killed
+}
+
+// Unbind lets the process outlive its tracer.
+func (p *Process) Unbind() (err error) {
+	p.bound = false
+	for _, t := range p.Threads {
+		err = cmp.Or(err, t.tracee().SetOptionsUnfiltered(p.options()))
+	}
+	return err
 }

@@ -1,7 +1,6 @@
 package inject
 
 import (
-	"cmp"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -105,14 +104,6 @@ func (p *Process) Vacate(vdso uint64, filtered bool) error {
 		return err
 	}
 	return p.dropScratch()
-}
-
-// Unbind lets the process outlive its tracer.
-func (p *Process) Unbind() (err error) {
-	for _, t := range p.Threads {
-		err = cmp.Or(err, t.tracee().SetOptionsUnfiltered(0))
-	}
-	return err
 }
 
 // catchTrap parks a thread that reaches the end of Hurry without a tracer.

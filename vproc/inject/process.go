@@ -28,6 +28,7 @@ type Process struct {
 	pidfd    int
 	heard    map[int]unix.WaitStatus // of threads, while another one was waited for
 	occupied bool
+	bound    bool   // it dies with its tracer
 	code     uint64 // where the trampoline stands
 	covered  []byte // what was there
 	scratch  uint64 // memory for arguments; 0: none yet

@@ -11,13 +11,10 @@ import (
 var errDying = errors.New("the process is exiting")
 
 // Witness has the thread make a call that never sleeps, returns 0 if it succeeds, and changes something that outlives
-// the process. So it tells of the success also if the process is killed meanwhile. It is not for one that is bound.
+// the process. So it tells of the success also if the process is killed meanwhile.
 func (t *Thread) Witness(nr int, args ...any) (value int64, err error) {
 	var b Batch
-	c, made, options := b.Try(nr, args...), false, 0
-	if t.p.occupied {
-		options = t.p.occupiedOptions()
-	}
+	c, made, options := b.Try(nr, args...), false, t.p.options()
 	err = t.run(&b, func() (err error) {
 		if err := t.tracee().SetOptionsUnfiltered(options | unix.PTRACE_O_TRACEEXIT); err != nil {
 			return err

@@ -30,19 +30,24 @@ const loop = "" +
 // An order is the number of a call, its arguments, whether it is needed, and its result.
 const orderWords = 9
 
-// occupiedOptions returns the ptrace options of an occupied process.
-func (p *Process) occupiedOptions() int {
-	if p.parkAt != 0 {
-		return unix.PTRACE_O_TRACECLONE
+// options returns the ptrace options for the process's threads.
+func (p *Process) options() (options int) {
+	if p.occupied {
+		options = unix.PTRACE_O_TRACECLONE
 	}
-	return unix.PTRACE_O_EXITKILL | unix.PTRACE_O_TRACECLONE
+	if p.bound {
+		options |= unix.PTRACE_O_EXITKILL
+	}
+	return options
 }
 
 // Occupy prepares a process to become another one. From now on, calls need none of its memory except a workshop at the
 // given address. The process dies with its tracer before Release, unless it is parked. In that case the caller must
 // later reset the action of SIGTRAP and call Vacate.
 func (p *Process) Occupy(at uint64) error {
-	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(p.occupiedOptions()), p.dropScratch()); err != nil {
+	p.bound = p.parkAt == 0
+	options := p.options() | unix.PTRACE_O_TRACECLONE
+	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(options), p.dropScratch()); err != nil {
 		return err
 	}
 	var b Batch
@@ -54,7 +59,8 @@ func (p *Process) Occupy(at uint64) error {
 	}
 	vdso, covered := p.code, p.covered
 	p.occupied, p.code, p.covered, p.scratch, p.room = true, at, nil, at+codeSize, WorkshopSize-codeSize
-	if _, err := p.Memory.WriteAt([]byte(loop), int64(at+trampolineSize)); err != nil || p.parkAt == 0 {
+	// The death of the tracer cancels a SIGTRAP that it has waited for, so parkCode follows the loop.
+	if _, err := p.Memory.WriteAt([]byte(loop+parkCode), int64(at+trampolineSize)); err != nil || p.parkAt == 0 {
 		return err
 	}
 	if err := p.catchTrap(); err != nil {
@@ -91,7 +97,8 @@ func (t *Thread) Hurry(b *Batch) error {
 func (t *Thread) runLoop(orders uint64) error {
 	r := t.Registers.Calling(t.p.code+trampolineSize, 0, [6]uint64{})
 	r.BX, r.SP = orders, t.p.code+WorkshopSize // the stack is for catchTrap
-	if err := cmp.Or(t.tracee().SetRegisters(r), t.tracee().SetMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
+	// The mask comes first, because a trap while SIGTRAP is blocked resets its action.
+	if err := cmp.Or(t.tracee().SetMask(^uint64(1<<(unix.SIGTRAP-1))), t.tracee().SetRegisters(r)); err != nil {
 		return err
 	}
 	if err := t.until(unix.PtraceCont, unix.SIGTRAP); err != nil {

@@ -95,8 +95,8 @@ type HomeProcess interface {
 	// caller. They are valid until done is called.
 	ReleaseSurrogate() (streams []*os.File, done func())
 	// ReplaceSurrogate irreversibly turns the released surrogate into an idle root process with those streams, and
-	// calls restore as Create does. On error the process is killed.
-	ReplaceSurrogate(children []*image.Child, streams []*os.File, restore func(*inject.Process) error) error
+	// calls restore as Create does. On error the process is killed. If bind is set, a crash kills it too.
+	ReplaceSurrogate(children []*image.Child, streams []*os.File, bind bool, restore func(*inject.Process) error) error
 }
 
 // Outcome tells the target whether the source has committed. The answer can come from the migration stream, from a

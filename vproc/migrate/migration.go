@@ -239,7 +239,7 @@ func (t *target) replaceSurrogate(dump *image.Process, spool *os.File, streams [
 		streams = held
 	}
 	stored := t.updateRecord(append([]*os.File{spool}, streams...)...)
-	return t.cmd.ReplaceSurrogate(dump.Children, streams, func(p *inject.Process) error {
+	return t.cmd.ReplaceSurrogate(dump.Children, streams, !stored, func(p *inject.Process) error {
 		r, err := prepare()
 		if err == nil {
 			err = t.restoreCommitted(r, p, stored)
@@ -325,8 +325,8 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		}
 	}
 	for _, m := range g {
-		if m.lateSignals = m.snapshot.Later(); share {
-			defer m.p.Bind()()
+		if m.lateSignals = m.snapshot.Later(); share || g.mustNotResume(m) {
+			m.p.Bind()
 		}
 	}
 	var left group
@@ -363,6 +363,13 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		}
 	}
 	return err
+}
+
+// mustNotResume reports whether a guest must die if rexecd crashes during the commit. It must if it is not parked, or
+// if it would take the departure of a child for that child's death.
+func (g group) mustNotResume(m *source) bool {
+	return m.Guest && (m.record == nil ||
+		slices.ContainsFunc(m.snapshot.Children, func(c *image.Child) bool { return g.has(c.Pid) }))
 }
 
 // discardCopies tells the target to discard the copies that it has restored.

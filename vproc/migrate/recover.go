@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -164,7 +165,8 @@ func (m *source) park(eng *Engine) error {
 		m.record = nil
 		return nil
 	}
-	return m.p.Park(surrogate.HasOwnFilter(int(m.PID)))
+	filtered := func(t *inject.Thread) bool { return surrogate.HasOwnFilter(t.TID) }
+	return m.p.Park(slices.ContainsFunc(m.p.Threads, filtered))
 }
 
 func (m *source) stored() *storedMigration {
@@ -188,6 +190,9 @@ func (eng *Engine) finishSource(m *interrupted, sockets *steer.Departure) {
 			for _, fd := range descriptorsOf(id.PID(p.PID), "anon_inode:[userfaultfd]") {
 				_, _ = p.Main().Call("close", unix.SYS_CLOSE, fd) // fails only if the process was killed
 			}
+		}
+		if parked {
+			eng.resumeIPC(p, nil)
 		}
 		if sockets != nil {
 			sockets.End(false)

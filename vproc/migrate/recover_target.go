@@ -65,6 +65,7 @@ func (t *target) storeCopy(r *image.Restorer, p *inject.Process) error {
 		return err
 	}
 	if t.stored.Parked = p.State(); !t.updateRecord() {
+		p.Bind()
 		return nil
 	}
 	if !t.atHome {

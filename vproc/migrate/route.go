@@ -170,17 +170,24 @@ func (m *guestRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 }
 
 func (m *guestRoute) commit(with group) error {
+	if !m.goesHome() { // they wait in the copy, where a crash of this daemon cannot lose them
+		m.sendLateSignals()
+	}
 	return m.cmd.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
 }
 
 func (m *guestRoute) resumeCopy() error {
-	err := m.write(frameCommit)
+	defer m.sendLateSignals()
+	return m.write(frameCommit)
+}
+
+func (m *guestRoute) sendLateSignals() {
 	for _, raw := range m.lateSignals {
 		if info := sys.DecodeSiginfo(raw); !protocol.IsTimerSignal(&info) {
 			_, _ = m.stream.Write(protocol.InfoFrame(&info))
 		}
 	}
-	return err
+	m.lateSignals = nil
 }
 
 func (m *guestRoute) end(committed bool) { m.cmd.End(committed) }

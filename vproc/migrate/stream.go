@@ -8,9 +8,10 @@ import (
 // Kinds of bulk streams.
 const (
 	// BulkMigration carries one process. The sequence is: streamHeader, protocol.Request, the head of the image,
-	// [frameNeedInodes], the rest of the image, [frameReady], frameCommit or frameAbort, [frameRunning], and a
-	// KindInfo for each signal that arrived meanwhile. Brackets mark the target's replies; KindError can replace any
-	// of them. With pre-copy, a provisional image comes first, answered by [frameNeedInodes] and [frameStaged].
+	// [frameNeedInodes], the rest of the image, [frameReady], frameCommit or frameAbort, and [frameRunning]. Brackets
+	// mark the target's replies; KindError can replace any of them. After [frameReady] there is also a KindInfo for
+	// each signal that arrived since the dump. With pre-copy, a provisional image comes first, answered by
+	// [frameNeedInodes] and [frameStaged].
 	BulkMigration = "rexec.moves"
 	// BulkCommitQuery carries a CommitQuery, for a migration stream that broke after frameReady.
 	BulkCommitQuery = "rexec.doubts"

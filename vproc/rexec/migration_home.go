@@ -64,13 +64,16 @@ func (in *incoming) ReleaseSurrogate() (streams []*os.File, done func()) {
 	return h.files[:], h.drop
 }
 
-func (in *incoming) ReplaceSurrogate(children []*image.Child, streams []*os.File,
+func (in *incoming) ReplaceSurrogate(children []*image.Child, streams []*os.File, bind bool,
 	restore func(*inject.Process) error) error {
 	runner, pid := in.runner, in.p.pid
 	err := sys.OnThread(func() error {
 		p, err := image.Seize(runner.ctx, int(pid), nil)
 		if err != nil {
 			return err
+		}
+		if bind {
+			p.Bind()
 		}
 		if err := in.resetSurrogate(p, streams, children); err != nil {
 			p.Kill()
