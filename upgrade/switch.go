@@ -96,6 +96,9 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // try installs a program and has it tried. That ends this daemon, so it only returns with an error.
 func (a *Agent) try(ctx context.Context, program string, limit time.Duration) error {
+	if err := keeper.SetHandover(keeper.RunDir, false); err != nil { // a restarted daemon would run the new file
+		return err
+	}
 	if err := a.install(ctx, program); err != nil {
 		return err
 	}

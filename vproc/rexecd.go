@@ -65,12 +65,12 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	}
 	defer d.Close()
 	sys.ReleaseText() // most pages touched during startup are never used again
-	err = d.Serve(ctx, keep)
-	upgrade := errors.Is(err, rexec.ErrHandOver)
-	if err != nil && !upgrade {
+	if err := d.Serve(ctx, keep); errors.Is(err, rexec.ErrHandOver) {
+		os.Exit(0)
+	} else if err != nil {
 		return fail(err)
 	}
-	if _, err := os.Stat(keeper.EndMark); upgrade || ctx.Err() != nil && err != nil && d.HasNodeDaemon() {
+	if _, err := os.Stat(keeper.EndMark); ctx.Err() != nil && err != nil && d.HasNodeDaemon() {
 		d.PrepareExit()
 		os.Exit(0) // this is no shutdown, so leave the commands and placeholders to the next rexecd
 	}

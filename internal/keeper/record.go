@@ -28,7 +28,7 @@ func (r *Record) Store(data []byte, fds ...int) (err error) {
 		return errors.ErrUnsupported
 	}
 	set, err := pack(data, fds)
-	defer closeAll(set)
+	defer CloseAll(set)
 	switch {
 	case err != nil:
 		err = fmt.Errorf("store a record: %w", err)
@@ -78,7 +78,7 @@ func (c *Client) Records(name string, take func(r *Record, data []byte, files []
 	}
 	var failed error
 	err = c.Replace(name, s, func(set []*os.File) {
-		defer closeAll(set)
+		defer CloseAll(set)
 		data, err := io.ReadAll(io.NewSectionReader(set[0], 0, math.MaxInt64))
 		box, notKept := s.Put(set...)
 		failed = errors.Join(failed, err, notKept)
@@ -92,10 +92,4 @@ func (c *Client) Records(name string, take func(r *Record, data []byte, files []
 		return nil, err
 	}
 	return s, failed
-}
-
-func closeAll(files []*os.File) {
-	for _, f := range files {
-		_ = f.Close()
-	}
 }

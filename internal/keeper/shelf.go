@@ -56,7 +56,7 @@ func (c *Client) EachSet(name string, take func([]*os.File)) error {
 		for _, box := range slices.Concat(peek(old)...) {
 			sets := peek(box)
 			for ; len(sets) > 1; sets = sets[1:] { // the daemon died in Box.Replace
-				closeAll(sets[0])
+				CloseAll(sets[0])
 			}
 			if len(sets) > 0 {
 				take(sets[0])

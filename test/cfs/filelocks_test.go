@@ -92,6 +92,13 @@ run onnode 2 cat; ask runs; migrate 3 $P >/dev/null; ask moved; end; flock -u 8;
 run setpriv --reuid=65534 onnode -l 2 cat; ask runs; flock -n 8 && lslocks -nro INODE | grep -cx $(stat -c %i $F)
 flock -u 8; flock $F echo free; end`, "^runs\nmoved\nstatus 0\nfree\nruns\n1\nfree\nstatus 0\n$")
 	}
+	// The caller of a command with a new PID outlives its node's rexecd, which watches its locks.
+	c.StartJob(1, "restart", harness.DialogPrelude+`exec 8>/srv/restart; flock 8; run onnode -l 2 cat; ask runs
+until [ -e /run/restarted ]; do sleep 0.05; done; flock -u 8; flock /srv/restart true; ask free; exec 3>&-; wait $P`)
+	c.WaitOutput(1, "cat /run/restart", "runs")
+	c.KillDaemon(1, "rexecd")
+	c.Must(1, "touch", "/run/restarted")
+	c.ExpectEqual("after a restart", c.WaitJob(1, "restart"), "runs\nfree")
 }
 
 // lockedMemoryIsMapped checks that the daemons' descriptors of a locked file do not keep other nodes from mapping it.

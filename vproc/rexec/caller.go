@@ -218,7 +218,10 @@ func (c *caller) loop(ctx context.Context, signals <-chan caughtSignal) (ExitSta
 			if c.handleShutdown(&caught.info) {
 				return ExitStatus{Signal: caught.info.Signal}, nil
 			}
-			c.forwardSignal(&caught.info)
+			if c.forwardSignal(&caught.info); c.abandoned.Load() { // it may not have been sent
+				signals = nil
+				continue
+			}
 			c.saved.SignalHandled(caught.number)
 		case <-c.cont:
 			c.continueCommand(0)

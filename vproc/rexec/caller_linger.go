@@ -93,7 +93,9 @@ func RunLinger([]string) int {
 		return 1
 	}
 	s := newCaller(&Options{Socket: e.Socket, Node: e.Node, Argv: os.Args[len(os.Args)-1:]})
-	each, err := s.importLink(context.Background(), e)
+	opening, stop := context.WithTimeout(context.Background(), startTimeout)
+	defer stop()
+	each, err := s.importLink(context.Background(), opening, e)
 	if err != nil {
 		return 1
 	}
@@ -115,15 +117,14 @@ func RunLinger([]string) int {
 
 // importLink takes over the link of a caller that is ending. The returned function must be called. It passes frames to
 // take until take returns false, and reports whether the command's side closed normally.
-func (c *caller) importLink(ctx context.Context, e linkState) (each func(take func(protocol.Kind, []byte) bool) bool,
-	err error) {
+// opening limits the first connection.
+func (c *caller) importLink(ctx, opening context.Context, e linkState) (
+	each func(take func(protocol.Kind, []byte) bool) bool, err error) {
 	stream := resume.Inherit(e.Received)
 	c.request, c.forwarder, c.conn = &api.ExecRequest{Token: e.Token}, true, resumableLink{stream}
 	if c.opened.Store(true); c.saved != nil {
 		stream.Record(c.saved)
 	}
-	opening, stop := context.WithTimeout(ctx, startTimeout)
-	defer stop()
 	if err := c.reconnect(opening, stream); err != nil {
 		return nil, err
 	}

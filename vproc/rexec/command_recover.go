@@ -157,7 +157,7 @@ func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservati
 		return nil, err
 	case state.Obstacle() != "":
 		return nil, fmt.Errorf("%w: %s", errObstacle, state.Obstacle())
-	case info.Request.Locks != "" && !hasLocks && p.alive() && !state.Exited:
+	case info.Request.Locks != "" && !hasLocks && p.running() && !state.Handover.Committed:
 		return nil, errors.New("its inherited locks are lost")
 	}
 	info.Request.Session = state.Session

@@ -192,7 +192,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		switch late := errors.Is(err, os.ErrDeadlineExceeded); {
 		case errors.Is(err, net.ErrClosed), late && d.unused(): // new clients wait for the next rexecd
 			return nil
-		case late && d.canHandOver():
+		case late && d.beginHandover():
 			return ErrHandOver
 		case late:
 			scheduleRetireCheck(l)

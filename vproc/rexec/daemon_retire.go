@@ -9,7 +9,7 @@ import (
 )
 
 // ErrHandOver is the result of Serve when a new version of rexecd can take over all commands. The process must then
-// call PrepareExit and exit without Close.
+// exit at once, without Close.
 var ErrHandOver = errors.New("a new rexecd takes over")
 
 // retirePoll is how often a retiring daemon checks whether it can exit.
@@ -27,6 +27,17 @@ func (d *Daemon) unused() bool {
 		len(d.callers.byPID) + len(d.forwarders.active) + len(d.intermediates.byPID) + len(d.intermediates.expected)
 	d.mu.Unlock()
 	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
+}
+
+// beginHandover does the work of PrepareExit if no write is in progress and canHandOver is true.
+func (d *Daemon) beginHandover() (begun bool) {
+	if !d.journals.calls.TryLock() {
+		return false
+	}
+	if begun = d.canHandOver(); !begun {
+		d.journals.calls.Unlock()
+	}
+	return begun
 }
 
 // canHandOver reports whether the next rexecd would resume everything, and no request would fail.

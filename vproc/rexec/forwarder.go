@@ -47,7 +47,9 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 		nil, protocol.Progress{Node: e.Node, Token: [protocol.TokenSize]byte(e.Token), Received: e.Received},
 		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
 	if err == nil {
-		err = h.host.forwarders.start(j, func(pass func()) { h.host.tasks.Go(pass) })
+		opening, stop := context.WithTimeout(h.host.ctx, startTimeout)
+		defer stop()
+		err = h.host.forwarders.start(opening, j, func(pass func()) { h.host.tasks.Go(pass) })
 	}
 	if err != nil {
 		h.host.log.Warn("cannot forward the output of a command's descendants",
@@ -65,8 +67,16 @@ type forwarderSet struct {
 	active     map[*outputForwarder]bool
 }
 
+// resume runs an output forwarder of the previous rexecd. It waits for as long as the command's node is a member.
+func (set *forwarderSet) resume(j *journal) {
+	node := j.state.Progress().Node
+	if set.start(set.ctx, j, func(work func()) { work() }) != nil && j.Migrated && !set.closing() {
+		set.childEvent(j.PID, childrenLost(node))
+	}
+}
+
 // start connects an output forwarder and passes its main loop to begin. It takes ownership of the journal.
-func (set *forwarderSet) start(j *journal, begin func(work func())) error {
+func (set *forwarderSet) start(opening context.Context, j *journal, begin func(work func())) error {
 	at := j.state.Progress()
 	s := newCaller(&Options{Node: at.Node, Argv: []string{j.Name}})
 	h := &outputForwarder{currentProcess{s}, j, set}
@@ -75,7 +85,7 @@ func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 		set.log.Warn("rexecd was killed during a write; some output of a command's descendants may be repeated",
 			"op", "rexec", "pid", j.PID)
 	}
-	each, err := s.importLink(set.ctx, linkState{Token: at.Token[:], Received: at.Received})
+	each, err := s.importLink(set.ctx, opening, linkState{Token: at.Token[:], Received: at.Received})
 	if err != nil {
 		h.end()
 		return err
@@ -114,7 +124,7 @@ func (f *outputForwarder) record(change func(*protocol.Progress)) { f.journal.re
 // handleFrame handles a frame and reports whether to continue.
 func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
 	err := f.forward(k, data)
-	if err != nil && f.set.closing() { // the next rexecd writes the rest
+	if f.set.closing() { // the next rexecd finishes the frame
 		return false
 	}
 	f.state.Handled(func(*protocol.Progress) {})

@@ -84,8 +84,11 @@ func (ch *callerHost) recoverJournal(files, state []*os.File, recovered <-chan s
 			j.kill()
 		}
 		stdio.CloseAll(files...)
-	case j.Forwarder: // start fails only if the command is gone
-		ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { <-recovered; work() }) })
+	case j.Forwarder:
+		ch.tasks.Go(func() {
+			<-recovered
+			ch.forwarders.resume(j)
+		})
 	default:
 		ch.start(j, nil, nil)
 	}

@@ -139,8 +139,12 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 
 // hold keeps an intermediate surrogate until it is unneeded or its process returns. r.mu must be held.
 func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
+	record := intermediateRecord
+	if r.command != nil {
+		record += r.command.p.session
+	}
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
-		_, _ = it.procs.records.Put(r.pid, pidfd, intermediateRecord), unix.Close(pidfd)
+		_, _ = it.procs.records.Put(r.pid, pidfd, record), unix.Close(pidfd)
 	}
 	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
 	if err != nil {

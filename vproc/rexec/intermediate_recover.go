@@ -51,10 +51,6 @@ func (it *intermediateTable) findInherited(commands []*command) map[int32]*inter
 			found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
 		}
 	}
-	for _, p := range it.procs.recorded(intermediateRecord) {
-		add(p.pid)
-		_ = p.pidfd.Close()
-	}
 	for _, c := range commands {
 		h := c.journal.State().Handover
 		if !h.Intermediate || !c.p.alive() {
@@ -64,10 +60,28 @@ func (it *intermediateTable) findInherited(commands []*command) map[int32]*inter
 			found[c.p.pid].command, c.migrated.Load().intermediateDone = c, found[c.p.pid].done
 		}
 	}
+	for _, p := range it.procs.recorded(intermediateRecord) {
+		if add(p.pid); p.session != "" && found[p.pid] != nil && found[p.pid].command == nil {
+			it.killUnreported(p.pid)
+		}
+		_ = p.pidfd.Close()
+	}
 	it.mu.Lock()
 	defer it.mu.Unlock()
 	for pid, r := range found {
 		it.byPID[pid] = r
 	}
 	return found
+}
+
+// killUnreported kills the children whose events an intermediate surrogate can no longer report. Their parent will see
+// them as killed; see childrenLost.
+func (it *intermediateTable) killUnreported(pid int32) {
+	for _, child := range proc.Children(pid) {
+		if it.isHome(child) {
+			it.log.Warn("killing a process because the link to its migrated parent is lost",
+				"op", "rexec", "pid", child)
+			_ = unix.Kill(int(child), unix.SIGKILL) // only this daemon reaps it
+		}
+	}
 }

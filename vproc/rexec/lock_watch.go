@@ -86,7 +86,13 @@ func (ch *callerHost) watchLocks(conn net.Conn) {
 		_, _ = conn.Write(protocol.Frame(protocol.KindClosed, encodeLocks(nil)...))
 		return
 	}
-	for told := []byte(nil); !ch.closing(); {
+	var told []byte
+	defer func() {
+		if told != nil && !ch.closing() {
+			_, _ = conn.Write(protocol.Frame(protocol.KindError)) // distinguishes this end from a restart
+		}
+	}()
+	for !ch.closing() {
 		if locks, err := listLocks(caller, files); err == nil && !bytes.Equal(locks, told) {
 			told = locks
 			_, _ = conn.Write(protocol.Frame(protocol.KindLocks, locks...)) // the read fails too

@@ -256,7 +256,9 @@ func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
 	}
-	c.runner.procs.recordOrphan(c.p)
+	if !c.relayed {
+		c.runner.procs.recordOrphan(c.p)
+	}
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/protocol"
@@ -54,6 +55,12 @@ func (p *process) send(sig unix.Signal, flags int) error {
 
 // alive reports whether the process has not been reaped.
 func (p *process) alive() bool { return p.send(0, 0) == nil }
+
+// running reports whether the process has not exited.
+func (p *process) running() bool {
+	_, zombie := proc.Zombie(p.pid)
+	return !zombie && p.alive()
+}
 
 // Observe implements lifecycle.Process. It also works after the command has closed the pidfd of a running process.
 func (p *process) Observe() (o lifecycle.Observation) {

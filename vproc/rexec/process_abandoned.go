@@ -20,8 +20,8 @@ func sessionDigest(token [protocol.TokenSize]byte) string {
 
 // The record of a command is its sessionDigest. The records of other processes start with one of these.
 const (
-	intermediateRecord = "intermediate"
-	orphanRecord       = "orphan-" // followed by the sessionDigest; see command.orphaned
+	intermediateRecord = "intermediate-" // followed by the sessionDigest of intermediate.command, if any
+	orphanRecord       = "orphan-"       // followed by the sessionDigest; see command.orphaned
 )
 
 // recordOrphan makes the next rexecd keep a process that has lost its home node.

@@ -13,6 +13,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/wire"
 	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/surrogate"
 )
 
 // lockWatch is a relay's connection to callerHost.watchLocks. The node daemon must not use a caller's files itself,
@@ -23,6 +24,7 @@ type lockWatch struct {
 	in      protocol.FrameReader
 	err     error // why conn is nil
 	ended   bool
+	listed  bool // rexecd has sent KindLocks
 	reader  sync.WaitGroup
 }
 
@@ -61,7 +63,7 @@ func (w *lockWatch) addTo(req *protocol.Request) error {
 	k, data, err := w.in.Next()
 	switch {
 	case err == nil && k == protocol.KindLocks:
-		req.Locks = string(data)
+		req.Locks, w.listed = string(data), true
 		return w.conn.SetReadDeadline(time.Time{})
 	case errors.Is(err, io.EOF):
 		err = errors.New("the caller or rexecd has exited, or a lock was lost")
@@ -91,9 +93,13 @@ func (r *relay) forwardLocks() {
 	r.locks.reader.Go(func() {
 		for {
 			k, data, err := r.locks.in.Next()
+			if errors.Is(err, io.EOF) && r.locks.listed && r.resumable && !surrogate.Is(int(r.locks.session.Caller)) {
+				r.reconnectCaller(remote) // rexecd has exited, and the next relay starts a new watch
+			}
 			if err != nil || k == protocol.KindError {
 				return
 			}
+			r.locks.listed = k == protocol.KindLocks
 			r.closeMu.Lock()
 			if r.resumable && !r.callerClosed.Load() {
 				_, _ = remote.Write(r.ownFrame(protocol.KindLocks, data...)) // the next relay repeats it
@@ -101,6 +107,15 @@ func (r *relay) forwardLocks() {
 			r.closeMu.Unlock()
 		}
 	})
+}
+
+// reconnectCaller ends the relay, unless its caller has finished.
+func (r *relay) reconnectCaller(remote net.Conn) {
+	r.closeMu.Lock()
+	defer r.closeMu.Unlock()
+	if !r.callerClosed.Load() && !r.resultSent.Load() {
+		_ = remote.Close()
+	}
 }
 
 // releaseLocks ends the watch after the relay. If the caller is gone, it first waits for the end of the command.
