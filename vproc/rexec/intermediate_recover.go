@@ -1,7 +1,6 @@
 package rexec
 
 import (
-	"bytes"
 	"errors"
 
 	"golang.org/x/sys/unix"
@@ -38,8 +37,8 @@ func (r *commandRunner) settleHandover(j *persist.Journal, p *process) error {
 
 // mayExecute reports whether a process is running or in execve(2).
 func mayExecute(pid int32) bool {
-	call, _ := proc.File(int(pid), "syscall") // empty if it has exited
-	return bytes.HasPrefix(call, []byte("running")) || bytes.HasPrefix(call, []byte("59 "))
+	call, _ := proc.ReadSyscall(int(pid)) // fails if it has exited
+	return call.Running || call.Nr == unix.SYS_EXECVE
 }
 
 // findInherited adds the intermediate surrogates of the previous rexecd to the table, and links them to the recovered

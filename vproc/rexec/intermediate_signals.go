@@ -74,8 +74,8 @@ type signalForwarder struct {
 	known       [][]byte // siginfo_t of the pending signals that migrated with the process
 }
 
-// newSignalForwarder returns the forwarder for a process. If the calling thread traces it, the signals that are pending
-// now are not forwarded.
+// newSignalForwarder returns the forwarder for a process. If the calling thread traces it, the signals that are
+// pending now are not forwarded.
 func (it *intermediateTable) newSignalForwarder(pid int32) *signalForwarder {
 	own, _ := proc.RelativesOf(pid) // these calls fail only if the process was killed
 	s := &signalForwarder{env: it.daemonEnv, pid: pid, parent: own.Parent,

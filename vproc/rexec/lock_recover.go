@@ -14,7 +14,7 @@ import (
 // locksName is the name under which PID 1 keeps each storedLocks.
 const locksName = "reserved-locks"
 
-// storedLocks keeps a command's reservations while rexecd restarts. It is stored as JSON, with a file for each of Held.
+// storedLocks keeps a command's reservations while rexecd restarts. It is JSON, with a file for each of Held.
 type storedLocks struct {
 	Token         lifecycle.Token
 	Initial, Held []callerLock
