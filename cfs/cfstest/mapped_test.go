@@ -118,7 +118,7 @@ func TestLostStores(t *testing.T) {
 
 // An idle open file keeps a damaged file from other programs only if it maps or locks it. It never works again.
 func TestIdleOpenOfDamagedFile(t *testing.T) {
-	for _, use := range []string{"read", "lock", "map"} {
+	for _, use := range []string{"read", "lock", "unlock", "convert", "map"} {
 		t.Run(use, func(t *testing.T) {
 			c := Start(t, Options{Nodes: 3, FS: "ext4", Checkpoints: time.Hour})
 			testkit.WriteFile(t, c.Dir(1)+"/f", make([]byte, page), 0o644)
@@ -126,7 +126,7 @@ func TestIdleOpenOfDamagedFile(t *testing.T) {
 			switch use {
 			case "read":
 				testkit.Must(t, errorOf(idle.ReadAt([]byte{0}, 0)))
-			case "lock":
+			case "lock", "unlock", "convert":
 				testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_SH))
 			case "map":
 				testkit.Must(t, errorOf(loadMapped(mapFile(t, idle, page, readWrite), 3)))
@@ -134,12 +134,19 @@ func TestIdleOpenOfDamagedFile(t *testing.T) {
 			copy(mapFile(t, openFile(t, c.Dir(1)+"/f", os.O_RDWR), page, readWrite), "new")
 			// A new server cannot know whether the node was clean, so the damage does not depend on timing.
 			c.Do(PowerCut(1), Kill(Server), Run(Server), Evict(1), Kill(2), Run(2))
+			if use == "unlock" {
+				testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_UN))
+			} else if use == "convert" && unix.Flock(int(idle.Fd()), unix.LOCK_EX) == nil {
+				t.Error("a damaged file was locked")
+			}
+			blocks := use == "lock" || use == "map"
 			for _, node := range []int{3, 2} {
 				f, err := os.OpenFile(c.Dir(node)+"/f", os.O_RDWR, 0)
 				if err == nil {
-					err = errors.Join(errorOf(f.ReadAt([]byte{0}, 0)), f.Close())
+					err = errors.Join(errorOf(f.ReadAt([]byte{0}, 0)), unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB),
+						unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
 				}
-				if use == "read" && err != nil || use != "read" && !errors.Is(err, unix.EIO) {
+				if !blocks && err != nil || blocks && !errors.Is(err, unix.EIO) {
 					t.Errorf("a new open on node %d: %v", node, err)
 				}
 			}
@@ -187,6 +194,7 @@ func damagedCalls() map[string]func(*os.File) error {
 	return map[string]func(*os.File) error{
 		"read":      func(f *os.File) error { return errorOf(f.ReadAt([]byte{0}, 0)) },
 		"write":     func(f *os.File) error { return writeAt(f, 0, "x") },
+		"fsync":     (*os.File).Sync,
 		"truncate":  func(f *os.File) error { return f.Truncate(0) },
 		"fallocate": func(f *os.File) error { return unix.Fallocate(int(f.Fd()), 0, 0, 1) },
 		"flock":     func(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) },

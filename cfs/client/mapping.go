@@ -155,8 +155,7 @@ func (c *Client) revokeOpens(n *inode) bool {
 		return false
 	}
 	for o := range n.lockers {
-		// The server keeps a flock(2) whose conversion it has refused.
-		if len(o.locking) > 0 || slices.ContainsFunc(o.owners, func(w lockOwner) bool { return w.Flock }) {
+		if len(o.locking) > 0 {
 			return false
 		}
 	}
