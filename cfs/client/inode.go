@@ -103,7 +103,7 @@ func (c *Client) getInode(h rpc.Handle) *inode {
 	// Busy inodes move to the back, so two attempts per new inode keep the list short.
 	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
 		old := c.idle.Front()
-		if idle := old.Value.(*inode); idle.unreported() && !idle.gone || !c.dropInode(idle) {
+		if !c.dropInode(old.Value.(*inode)) { // as in Linux, an unreported error ends with its inode
 			c.idle.MoveToBack(old)
 		}
 	}

@@ -6,8 +6,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/journal"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/testkit"
 )
 
 // Files that other nodes keep replacing must not fill the cache, and their removal must spare all other inodes.
@@ -59,5 +61,23 @@ func TestReplacedInodesAreDropped(t *testing.T) {
 	}
 	if c.handles["unchanged"] == nil {
 		t.Error("the inode of an unchanged name was dropped")
+	}
+}
+
+// Errors that no program asks for must not fill the memory. Those of inodes that the kernel knows are kept.
+func TestFailedInodesAreLimited(t *testing.T) {
+	table, err := journal.CreateTable()
+	testkit.Must(t, err)
+	defer table.Close()
+	c := &Client{handles: map[rpc.Handle]*inode{}, table: table}
+	known := c.getInode("known")
+	known.lookups = 1
+	c.updateIdle(known)
+	c.failFile(known, unix.EIO)
+	for i := range maxIdle + 100 {
+		c.failFile(c.getInode(fmt.Sprint("file", i)), unix.EIO)
+	}
+	if len(c.handles) > maxIdle+1 || !c.getInode("known").unreported() {
+		t.Errorf("%d inodes are cached; the known one has error %d", len(c.handles), c.getInode("known").err)
 	}
 }

@@ -34,8 +34,8 @@
 // Each client has at most maxJobs background requests, maxWaiting token requests and maxSpares spare inodes. The
 // server keeps at most maxOpen descriptors, and maxHistory changed names per directory. A revocation has no timeout
 // (absence.go). One snapshot runs at a time, bounded by holdTime, copyTime, maxHeld and maxMemory; it additionally
-// tracks files with multiple hard links. The server keeps one record in memory for each file with an unreported loss
-// (failures.go).
+// tracks files with multiple hard links. The server records the losses of at most maxFailures files, in addition to
+// those that clients cache (failures.go).
 //
 // The server must never let two nodes believe that they may modify the same file, open a handle that it has not
 // signed, follow a symbolic link, or report a change as stable before it is on disk.

@@ -10,6 +10,9 @@ import (
 	"ssi/cfs/token"
 )
 
+// maxFailures is the number of failures at which those of unused files are dropped.
+const maxFailures = 1 << 16
+
 // failure is the latest loss of acknowledged changes to a file. The first Fsync reports it, and so does the next Fsync
 // of each node that may have had the file open then.
 type failure struct {
@@ -28,9 +31,24 @@ func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
 	}
 	for _, h := range files {
 		if s.files.signed(h) {
+			s.trimFailures()
 			s.failures[h] = &failure{id: newFailureID(), errno: e}
 		}
 	}
+}
+
+// trimFailures drops failures of files that no node caches or has open, as Linux does when it evicts an inode.
+// syncfs(2) still reports them.
+func (s *Server) trimFailures() {
+	if s.recovering || len(s.failures) < max(maxFailures, s.failuresKept+maxFailures/2) {
+		return
+	}
+	for h := range s.failures {
+		if len(s.failures) > maxFailures/2 && !s.tokens.Busy(h) && s.uses(h, nil) == 0 {
+			delete(s.failures, h)
+		}
+	}
+	s.failuresKept = len(s.failures)
 }
 
 // failSyncs records a loss for syncfs(2).

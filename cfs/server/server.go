@@ -75,9 +75,10 @@ type Server struct {
 	recovering            bool
 	graceEnd              time.Time
 
-	failures map[rpc.Handle]*failure
-	flushing map[rpc.Handle]bool // see flushFile
-	flushed  *sync.Cond          // flushing has shrunk
+	failures     map[rpc.Handle]*failure
+	failuresKept int                 // by the last trimFailures
+	flushing     map[rpc.Handle]bool // see flushFile
+	flushed      *sync.Cond          // flushing has shrunk
 
 	writing     int       // changes that are carried out without mu
 	snapshot    *snapshot // from its point in time on
