@@ -197,6 +197,8 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	n.padded = n.padded || n.hasPages && n.attr.Size < before
 	if e = q.publishOwnership(n, &oldOwner); e == 0 && n.attr.Size > before {
 		return q.publishSize(n)
+	} else if e == 0 && n.attr.Size < before {
+		return q.deliverShared(n)
 	}
 	return e
 }

@@ -124,6 +124,8 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 	}
 	if e == 0 && grows {
 		e = q.publishSize(n)
+	} else if e == 0 {
+		e = q.deliverShared(n)
 	}
 	if e == 0 {
 		e = q.publishOwnership(n, oldOwner)
@@ -148,6 +150,16 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 		n.lateSize = in.Offset + written.to - written.from
 	}
 	return written, e
+}
+
+// deliverShared waits until the server has the changes to a held file, if another node has it open. If they died with
+// this node, fsync(2) on the other node could not report the loss.
+func (q *request) deliverShared(n *inode) unix.Errno {
+	if n.others&rpc.Open == 0 || n.pending == 0 {
+		return 0
+	}
+	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, n.noteOthers)
+	return noRestart(e)
 }
 
 // prepareWrite holds a file for a write(2), with room in the log, and returns the offset to write at.
