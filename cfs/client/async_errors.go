@@ -18,7 +18,8 @@ type asyncErrors struct {
 	errSeq   uint32 // counts the errors
 	reporter uint64 // the last fsync request that returned err, or 0 if it is unreported
 	unseen   bool   // neither fsync nor close has returned err
-	lossID   uint64 // the last loss that the server has reported
+	lossID   uint64 // the last loss that the server has reported or is told of
+	unshared bool   // the server has yet to be told; see recordUnsent
 }
 
 // errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
@@ -28,6 +29,7 @@ type errorCursor struct{ sync, close uint32 }
 type savedErrors struct {
 	Errno, Seq       uint32
 	Reporter, LossID uint64
+	Unshared         bool
 }
 
 func (l *asyncErrors) unreported() bool { return l.err != 0 && l.reporter == 0 }
@@ -46,7 +48,7 @@ func (l *asyncErrors) newCursor() errorCursor {
 
 // failFile records a failed change to a file.
 func (c *Client) failFile(n *inode, e unix.Errno) {
-	n.asyncErrors = asyncErrors{err: e, errSeq: n.errSeq + 1, unseen: true, lossID: n.lossID}
+	n.err, n.errSeq, n.reporter, n.unseen = e, n.errSeq+1, 0, true
 	c.saveErrors(n)
 	c.rejectCached(n)
 }
@@ -98,7 +100,7 @@ func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
 }
 
 func (c *Client) saveErrors(n *inode) {
-	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID}
+	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID, n.unshared}
 	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, saved))
 }
 
@@ -114,7 +116,7 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		var s savedErrors
 		wire.Decode(e[1], &s)
 		n := c.getInode(string(e[0][8:]))
-		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID}
+		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID, s.Unshared}
 		if n.hasPages && n.dir == nil {
 			n.rejections++
 		}

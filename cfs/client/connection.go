@@ -147,7 +147,7 @@ func (c *Client) nextReply(conn *rpc.Conn) (*rpc.Reply, error) {
 func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	switch {
 	case reply.Errno == unix.ESTALE:
-		c.handleEviction()
+		c.handleEviction(reply.Count)
 		return errors.New("the server has evicted this node: unwritten changes and locks are lost")
 	case reply.Errno == unix.EPROTO:
 		return errors.New("the server uses an incompatible protocol version")
@@ -158,6 +158,7 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	}
 	c.features = rpc.Features(reply.Entries[0].Next) & rpc.Supported
 	if root, handle := c.inodes[fuse.Root], reply.Entries[0].File; root == nil {
+		c.setDiskLoss(reply.Entries[0].Attr.Version) // it precedes this mount
 		root = c.getInode(handle)
 		root.id, root.lookups, c.inodes[fuse.Root] = fuse.Root, 1, root
 		c.saveInode(root)
@@ -179,7 +180,12 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 		c.send(&rpc.Request{Op: rpc.Claim, Claims: claims})
 	}
 	c.send(&rpc.Request{Op: rpc.Ready})
-	for _, tag := range slices.Sorted(maps.Keys(c.calls)) {
+	c.cancelLossReports()
+	pending := slices.Sorted(maps.Keys(c.calls))
+	for _, n := range c.handles {
+		c.shareLoss(n)
+	}
+	for _, tag := range pending {
 		c.send(c.calls[tag].request)
 		if c.calls[tag].cancelled {
 			c.send(&rpc.Request{Op: rpc.Cancel, Offset: tag})
@@ -216,6 +222,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	case reply.Kind == rpc.Revoke && len(reply.Entries) == 1:
 		c.revoke(c.handles[reply.Entries[0].File], reply.Entries[0].Token)
 	case reply.Kind == rpc.Answer && reply.Tag == 0: // the reply to Ready
+		c.noteDiskLoss(reply)
 		c.handleReady()
 	case reply.Kind == rpc.Answer && call != nil && validReply(call.request, reply):
 		delete(c.calls, reply.Tag)
@@ -224,6 +231,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	case reply.Kind == rpc.News && len(reply.Events) == 1 && len(reply.Entries) == 1:
 		c.handleBroadcast(reply.Events[0], reply.Entries[0].Attr)
 	case reply.Kind == rpc.News:
+		c.noteDiskLoss(reply) // before the log is trimmed, after which Flush does not wait for the server
 		c.handleEvents(reply.Events)
 	default:
 		return rpc.ErrGarbled

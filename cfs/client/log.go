@@ -230,14 +230,19 @@ func (c *Client) trimLog() {
 	c.changed.wake()
 }
 
-// discardLog fails and drops all changes that are not stable.
-func (c *Client) discardLog() {
+// discardLog fails and drops all changes that are not stable. Unless the server has rebooted, it has those that it has
+// answered.
+func (c *Client) discardLog(rebooted bool) {
 	for i, ch := range c.unstable {
 		if ch.stamp <= c.stable {
 			continue
 		}
 		r := ch.request()
-		c.recordLoss(unix.EIO, r.Files()...)
+		if ch.answered() && rebooted && ch.errno() == 0 || !ch.answered() && !ch.awaited {
+			c.recordUnsent(unix.EIO, r.Files()...)
+		} else {
+			c.recordLoss(unix.EIO, r.Files()...)
+		}
 		if i >= c.answered {
 			c.completeChange(ch, &rpc.Reply{Errno: unix.EIO})
 		}

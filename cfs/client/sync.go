@@ -33,7 +33,7 @@ const (
 type syncState struct {
 	syncHook   *synchook.Hook // nil without Config.HookSync
 	failure    savedFailure
-	diskLossID uint64 // the last loss that the server has reported in a reply to Sync
+	diskLossID uint64 // the last loss that the server has reported for the file system
 }
 
 // Failure describes a change that was lost or has failed after it was acknowledged. The zero value means none.
@@ -55,13 +55,21 @@ func (c *Client) recordFailure(e unix.Errno) {
 
 func (c *Client) saveFailure() { c.saveState(stateKey(keyFailure, 0, ""), wire.Append(nil, c.failure)) }
 
-// noteDiskLoss records a new loss in the reply to Sync.
+// noteDiskLoss records a new loss in the reply to Sync or Ready, or in the news of a checkpoint.
 func (c *Client) noteDiskLoss(reply *rpc.Reply) {
 	if reply.Count != 0 && reply.Count != c.diskLossID {
-		c.recordFailure(cmp.Or(reply.Errno, unix.EIO))
-		c.diskLossID = reply.Count
-		c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, c.diskLossID))
+		e := cmp.Or(reply.Errno, unix.EIO)
+		if c.failure.Errno != 0 && !c.failure.Reported { // it is more specific, and probably the same loss
+			e = unix.Errno(c.failure.Errno)
+		}
+		c.recordFailure(e)
+		c.setDiskLoss(reply.Count)
 	}
+}
+
+func (c *Client) setDiskLoss(id uint64) {
+	c.diskLossID = id
+	c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, id))
 }
 
 // LastFailure returns the latest Failure, even if Syncfs has reported it.

@@ -43,7 +43,11 @@ func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno)
 		e = unix.ENOSPC
 	}
 	if e != 0 && e != errRestart && e != errStopped {
-		q.recordLoss(e, n.handle)
+		if len(q.recorded) == 0 || q.checkSession() != 0 {
+			q.recordUnsent(e, n.handle)
+		} else {
+			q.recordLoss(e, n.handle)
+		}
 		if n.hasRejected() && n.lostPageDrops == 0 {
 			// The pages cannot be dropped before this answer. Given an error, the kernel would return it from msync(2)
 			// at once (fuse_fsync in fs/fuse/file.c). So Fsync and Flush report it, after they have dropped the pages.

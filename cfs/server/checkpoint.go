@@ -23,12 +23,14 @@ func (s *Server) checkpoint() error {
 			applied[c] = c.mark.Applied
 		}
 	}
-	if s.recovering || s.Lost() || len(applied) == 0 {
+	if s.recovering || s.Lost() || len(applied) == 0 && !s.abandoned {
 		return nil
 	}
 	s.stabilizing, s.unstable = s.unstable, map[rpc.Handle]id.Node{}
+	abandoned := s.abandoned
+	s.abandoned = false
 	err := s.syncfs()
-	if err == nil {
+	if err == nil && len(applied) > 0 {
 		for c, stamp := range applied {
 			c.mark.Stable = stamp
 			s.writeMark(c)
@@ -37,6 +39,7 @@ func (s *Server) checkpoint() error {
 		err = s.syncfs()
 	}
 	if err != nil {
+		s.abandoned = s.abandoned || abandoned
 		for h := range s.stabilizing {
 			s.unstable[h] = 0
 		}
@@ -49,7 +52,7 @@ func (s *Server) checkpoint() error {
 	s.stabilizing = nil
 	for c, stamp := range applied {
 		c.stable = stamp
-		s.tell(c.node, &rpc.Reply{Kind: rpc.News})
+		s.tell(c.node, &rpc.Reply{Kind: rpc.News, Count: s.syncFailure})
 	}
 	return nil
 }
@@ -105,7 +108,7 @@ func (s *Server) sync(l *link, r *rpc.Request) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		reply.Count = l.syncFailure
+		reply.Count = s.syncFailure
 		return nil
 	})
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"math/rand/v2"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,7 @@ const maxFailures = 1 << 16
 type failure struct {
 	id    uint64
 	errno unix.Errno
+	slot  int               // see failuresName
 	due   map[*session]bool // sessions that have not confirmed the report; nil before the first report
 }
 
@@ -26,13 +28,83 @@ func newFailureID() uint64 { return rand.Uint64() | 1 }
 
 // failFiles records a loss for fsync(2).
 func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
-	if e == unix.ESTALE { // a client would conclude that there is nothing to sync
+	if s.doubt(e); e == unix.ESTALE { // a client would conclude that there is nothing to sync
 		e = unix.EIO
 	}
 	for _, h := range files {
 		if s.files.signed(h) {
-			s.trimFailures()
-			s.failures[h] = &failure{id: newFailureID(), errno: e}
+			s.setFailure(h, newFailureID(), e)
+		}
+	}
+}
+
+func (s *Server) setFailure(h rpc.Handle, id uint64, e unix.Errno) {
+	f := s.failures[h]
+	if f == nil {
+		s.trimFailures()
+		f = &failure{slot: s.slots.take()}
+		s.failures[h] = f
+	}
+	f.id, f.errno, f.due = id, e, nil
+	s.storeFailure(h, f)
+}
+
+// failChange records the failure of a change, if its system call may have succeeded. It releases Server.mu.
+func (s *Server) failChange(l *link, r *rpc.Request, e unix.Errno) {
+	unknown := l.features == 0 && r.Op == rpc.Write // e6d5524d never sets rpc.Acknowledged
+	if r.Use != rpc.Acknowledged && !unknown {
+		return
+	}
+	first := slices.ContainsFunc(r.Files(), func(h rpc.Handle) bool {
+		return s.failures[h] == nil || s.failures[h].due != nil
+	})
+	s.failFiles(e, r.Files()...)
+	if s.failSyncs(); first { // clients do not replay a failed change
+		s.syncFailures()
+	}
+}
+
+// acceptLoss answers ReportLoss.
+func (s *Server) acceptLoss(l *link, r *rpc.Request) {
+	if f := s.failures[r.File]; f == nil || f.id != r.Offset {
+		if s.files.signed(r.File) && !s.takenOver(r.File, l.session) {
+			s.setFailure(r.File, r.Offset, unix.EIO)
+		}
+		s.failSyncs()
+	}
+	s.background(l, r, func(*rpc.Reply) error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.syncFailures()
+		return nil
+	})
+}
+
+// takenOver reports whether another node writes to a file whose token c has lost. A database that has recovered there
+// must not fail because its old node returns.
+func (s *Server) takenOver(h rpc.Handle, c *session) bool {
+	for node, mode := range s.tokens.Holders(h) {
+		if mode == token.Write {
+			return node != c.node
+		}
+	}
+	return s.uses(h, c)&rpc.Writing != 0
+}
+
+// resumeFailures makes the failures that the previous server had begun to report due on the nodes that have claimed
+// open files. Those that know a failure confirm it.
+func (s *Server) resumeFailures() {
+	for h, f := range s.failures {
+		if f.due == nil {
+			continue
+		}
+		for _, c := range s.sessions {
+			if mayBeOpen(h, c.uses[h]) {
+				f.due[c] = true
+			}
+		}
+		if len(f.due) == 0 {
+			s.dropFailure(h)
 		}
 	}
 }
@@ -45,7 +117,7 @@ func (s *Server) trimFailures() {
 	}
 	for h := range s.failures {
 		if len(s.failures) > maxFailures/2 && !s.tokens.Busy(h) && s.uses(h, nil) == 0 {
-			delete(s.failures, h)
+			s.dropFailure(h)
 		}
 	}
 	s.failuresKept = len(s.failures)
@@ -53,9 +125,8 @@ func (s *Server) trimFailures() {
 
 // failSyncs records a loss for syncfs(2).
 func (s *Server) failSyncs() {
-	for _, c := range s.sessions {
-		c.syncFailure = newFailureID()
-	}
+	s.syncFailure = newFailureID()
+	s.storeFailure("", &failure{id: s.syncFailure, slot: syncSlot})
 }
 
 // reportFailure puts the failure of a file into the reply to Fsync, if it is due.
@@ -71,6 +142,7 @@ func (s *Server) reportFailure(l *link, r *rpc.Request, reply *rpc.Reply) {
 				f.due[c] = true
 			}
 		}
+		s.storeFailure(r.File, f)
 	}
 	if f.due[l.session] && r.Offset != f.id {
 		reply.Errno, reply.Count = f.errno, f.id
@@ -89,7 +161,7 @@ func mayBeOpen(h rpc.Handle, use rpc.Use) bool {
 func (s *Server) dismissFailure(c *session, h rpc.Handle) {
 	if f := s.failures[h]; f != nil && f.due[c] {
 		if delete(f.due, c); len(f.due) == 0 {
-			delete(s.failures, h)
+			s.dropFailure(h)
 		}
 	}
 }

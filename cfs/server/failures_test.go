@@ -12,7 +12,7 @@ import (
 
 // Failures that no program asks for must not fill the memory. Those of files that a node may have open are kept.
 func TestFailuresAreLimited(t *testing.T) {
-	s := &Server{files: &files{}, tokens: token.New(), failures: map[rpc.Handle]*failure{}}
+	s := &Server{state: -1, files: &files{}, tokens: token.New(), failures: map[rpc.Handle]*failure{}}
 	handle := func(i int) rpc.Handle {
 		body := fmt.Append(nil, "file", i)
 		return string(append(body, s.files.signature(body)...))

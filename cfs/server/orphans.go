@@ -141,7 +141,7 @@ func (s *Server) reap(hurry bool) {
 			s.drop(h, o) // a large one takes long
 			s.mu.Lock()
 			delete(s.orphans.files, h)
-			delete(s.failures, h)
+			s.dropFailure(h)
 		case old: // who holds a token has not told whether he has it open
 			s.dispatch(s.tokens.Recall(h, now))
 		}

@@ -66,7 +66,7 @@ func (s *Server) reclaim(l *link, r *rpc.Request) error {
 	if !l.current() {
 		return errReplaced
 	}
-	s.answer(l, r, &rpc.Reply{}, nil)
+	s.answer(l, r, &rpc.Reply{Count: s.syncFailure}, nil)
 	s.dispatch(events)
 	return nil
 }
@@ -83,6 +83,7 @@ func (s *Server) recovered() {
 		}
 	}
 	s.recovering = false
+	s.resumeFailures()
 	for _, c := range s.sessions {
 		c.mark.Boot = s.boot
 		s.writeMark(c)

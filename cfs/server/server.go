@@ -72,11 +72,14 @@ type Server struct {
 	clock      uint64
 	// unstable is who has changed a file since the last checkpoint began, and before that; 0 is several.
 	unstable, stabilizing map[rpc.Handle]id.Node
+	abandoned             bool // a session that has ended may have left unstable changes
 	recovering            bool
 	graceEnd              time.Time
 
 	failures     map[rpc.Handle]*failure
-	failuresKept int                 // by the last trimFailures
+	failuresKept int // by the last trimFailures
+	slots        failureSlots
+	syncFailure  uint64              // identifies the latest loss; see failSyncs
 	flushing     map[rpc.Handle]bool // see flushFile
 	flushed      *sync.Cond          // flushing has shrunk
 
@@ -117,7 +120,9 @@ func Open(c Config) (_ *Server, err error) {
 	if err := s.loadState(); err != nil {
 		return nil, err
 	}
-	s.recovering = len(s.sessions) > 0
+	if s.recovering, s.abandoned = len(s.sessions) > 0, true; !s.recovering {
+		s.resumeFailures()
+	}
 	s.measure()
 	return s, nil
 }

@@ -30,7 +30,6 @@ type session struct {
 	done          uint64 // changes up to this stamp need not be carried out
 	next          uint64 // in a recovery: the stamp that waits for its turn
 	stable        uint64 // as it is told
-	syncFailure   uint64 // see failSyncs
 
 	spares    map[string]rpc.Entry // by name, those that this server has made
 	reserving int                  // so many more are being made
@@ -91,7 +90,7 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	if r.Flags&rpc.Resume == 0 {
 		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
 	}
-	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features)}
+	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features), Attr: rpc.Attr{Version: s.syncFailure}}
 	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{root}, Count: s.boot}, nil)
 }
 
@@ -142,6 +141,7 @@ func (s *Server) evict(c *session, why string) {
 	}
 	s.disconnect(c)
 	delete(s.sessions, c.node)
+	s.abandoned = true
 	if c.dir >= 0 {
 		_ = unix.Fremovexattr(c.dir, markAttr) // else the next server waits for it, or finds its claims taken
 		s.dropSpares(c)

@@ -60,6 +60,9 @@ func (s *Server) loadState() (err error) {
 	if err := s.loadSessions(); err != nil {
 		return err
 	}
+	if err := s.loadFailures(); err != nil {
+		return err
+	}
 	return s.loadMappings()
 }
 

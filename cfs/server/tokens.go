@@ -113,7 +113,7 @@ func (s *Server) uses(h rpc.Handle, but *session) (all rpc.Use) {
 // gone forgets a file that was removed.
 func (s *Server) gone(h rpc.Handle) {
 	s.files.forget(h)
-	delete(s.failures, h)
+	s.dropFailure(h)
 	delete(s.history.dirs, h)
 	s.dispatch(s.tokens.Remove(h))
 }
