@@ -33,6 +33,9 @@ func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, err
 		if e != nil {
 			is.Sessions, _ = d.sessions(e)
 			is.DiskLost = e.server.Lost()
+			if loss := e.server.DiskLoss(); loss != nil {
+				is.Loss = *loss
+			}
 		}
 		if is.Ready = run != nil && !leaves; !is.Ready {
 			continue
@@ -50,6 +53,9 @@ func count(m *api.CFSMount, s client.Status) {
 	m.BytesRead, m.BytesWritten, m.Revokes, m.Evictions = s.BytesRead, s.BytesWritten, s.Revokes, s.Evictions
 	m.EventsLost, m.Passed = s.EventsLost, s.Passed
 	m.Inodes, m.Tokens, m.Journal = s.Inodes, s.Tokens, s.Journal
+	if s.Loss.Time.After(m.Loss.Time) {
+		m.Loss = s.Loss
+	}
 	for _, slow := range s.Slowest {
 		m.Slowest = append(m.Slowest, api.CFSSlow{Op: slow.Op, Took: slow.Took})
 	}

@@ -211,6 +211,13 @@ func (c *Cluster) Status(node int) (s client.Status) {
 	return s
 }
 
+// DiskLoss returns the latest loss on the server's disk.
+func (c *Cluster) DiskLoss() (loss api.CFSLoss) {
+	c.t.Helper()
+	must(c.t, c.spec.ask(Server, "DiskLoss", none{}, &loss))
+	return loss
+}
+
 // Syncfs does a client's part of syncfs(2).
 func (c *Cluster) Syncfs(node int) error { return c.spec.ask(node, "Syncfs", none{}, &none{}) }
 

@@ -186,6 +186,13 @@ func (d *daemon) Evict(node int, _ *none) error {
 	return nil
 }
 
+func (d *daemon) DiskLoss(_ none, loss *api.CFSLoss) error {
+	if latest := d.server.DiskLoss(); latest != nil {
+		*loss = *latest
+	}
+	return nil
+}
+
 // Fence is that of the client, as are the methods that follow. The patience of the parent bounds them.
 func (d *daemon) Fence(none, *none) error {
 	d.client.Fence()

@@ -142,3 +142,14 @@ func TestFsyncReportsFailedReplay(t *testing.T) {
 	c.Do(Run(Server))
 	wantOneSyncError(t, f)
 }
+
+// Without CFS, ext4 also keeps serving data that its disk has lost. docs/guarantees.md relies on this.
+func TestExt4KeepsLostData(t *testing.T) {
+	c := Start(t, Options{FS: "ext4", Size: lossDiskSize, Local: true})
+	f := keptOpen(t, c.Export+"/f", "old", 0)
+	testkit.Must(t, f.Sync())
+	breakBlock(t, c, "/f")
+	testkit.Must(t, writeAt(f, 0, "new"))
+	wantOneSyncError(t, f)
+	wantContent(t, f.Name(), "new")
+}

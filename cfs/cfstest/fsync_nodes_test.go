@@ -40,10 +40,14 @@ func TestEvictedNodeReportsLoss(t *testing.T) {
 	c.Do(Mend(1))
 	awaitEviction(t, c)
 	wantOneSyncfsError(t, c, 1)
+	if c.Do(Kill(1), Run(1)); c.Status(1).Loss.File == "" || !c.Status(2).Loss.Time.IsZero() {
+		t.Errorf("the status shows the losses %v and %v, want only the first", c.Status(1).Loss, c.Status(2).Loss)
+	}
 	wantOneSyncfsError(t, c, 2)
 	for _, name := range []string{"/unsent", "/buffered"} {
-		wantOneSyncError(t, openFile(t, c.Dir(2)+name, os.O_RDONLY), files[name])
+		wantOneSyncError(t, openFile(t, c.Dir(2)+name, os.O_RDONLY))
 	}
+	wantOneSyncError(t, files["/unsent"], files["/taken"])
 	testkit.Must(t, errors.Join(successor.Sync(), openFile(t, c.Dir(2)+"/sent", os.O_RDONLY).Sync()))
 }
 
@@ -99,6 +103,9 @@ func TestSyncfsWithoutServer(t *testing.T) {
 	wantContent(t, c.Dir(2)+"/f", "new")
 	if c.Try(Sync(2)) == nil {
 		t.Fatal("the checkpoint succeeded")
+	}
+	if c.DiskLoss().Time.IsZero() {
+		t.Error("the server's status shows no loss")
 	}
 	repair()
 	c.Do(Sync(2))

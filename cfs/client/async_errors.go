@@ -2,6 +2,7 @@ package client
 
 import (
 	"encoding/binary"
+	"encoding/json"
 
 	"golang.org/x/sys/unix"
 
@@ -53,9 +54,15 @@ func (c *Client) failFile(n *inode, e unix.Errno) {
 	c.rejectCached(n)
 }
 
-// recordLoss records a lost change for fsync(2) and syncfs(2). Call it before the log shows the change as failed or
+// recordLoss records a lost change for programs and the operator. Call it before the log shows the change as failed or
 // drops it, because the process may be killed in between.
 func (c *Client) recordLoss(e unix.Errno, files ...rpc.Handle) {
+	c.failSyncs(e, files...)
+	c.setLastLoss(e, c.getInode(files[0]))
+}
+
+// failSyncs makes this node's next syncfs(2) fail, and fsync(2) of the files.
+func (c *Client) failSyncs(e unix.Errno, files ...rpc.Handle) {
 	for _, h := range files {
 		c.failFile(c.getInode(h), e)
 	}
@@ -123,6 +130,9 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 	}
 	for _, e := range entries[keyDiskLoss] {
 		c.diskLossID = binary.BigEndian.Uint64(e[1])
+	}
+	for _, e := range entries[keyLastLoss] {
+		_ = json.Unmarshal(e[1], &c.status.Loss) // setLastLoss has encoded it
 	}
 	for _, e := range entries[keyCursor] {
 		if o := c.opens[binary.BigEndian.Uint64(e[0])]; o != nil {

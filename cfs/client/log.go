@@ -241,7 +241,7 @@ func (c *Client) discardLog(rebooted bool) {
 		if ch.answered() && rebooted && ch.errno() == 0 || !ch.answered() && !ch.awaited {
 			c.recordUnsent(unix.EIO, r.Files()...)
 		} else {
-			c.recordLoss(unix.EIO, r.Files()...)
+			c.failSyncs(unix.EIO, r.Files()...)
 		}
 		if i >= c.answered {
 			c.completeChange(ch, &rpc.Reply{Errno: unix.EIO})

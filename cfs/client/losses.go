@@ -1,12 +1,15 @@
 package client
 
 import (
+	"encoding/json"
 	"maps"
 	"math/rand/v2"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
+	"ssi/internal/api"
 )
 
 // recordUnsent is recordLoss for a change whose loss the server may not know of. It tells the server, so that fsync(2)
@@ -39,4 +42,10 @@ func (c *Client) shareLoss(n *inode) {
 // cancelLossReports drops the reports of the previous connection, which an older server would not understand.
 func (c *Client) cancelLossReports() {
 	maps.DeleteFunc(c.calls, func(_ uint64, call *call) bool { return call.request.Op == rpc.ReportLoss })
+}
+
+func (c *Client) setLastLoss(e unix.Errno, n *inode) {
+	c.status.Loss = api.CFSLoss{Time: time.Now(), File: n.path(), Cause: e.Error()}
+	value, _ := json.Marshal(c.status.Loss) // plain data
+	c.saveState(stateKey(keyLastLoss, 0, ""), value)
 }

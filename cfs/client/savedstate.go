@@ -41,6 +41,7 @@ const (
 	keyCursor   = 'R' // file handle: errorCursor.sync, unless it is 0
 	keyFailure  = 'F' // 0: a savedFailure
 	keyDiskLoss = 'D' // 0: syncState.diskLossID
+	keyLastLoss = 'W' // 0: Status.Loss in JSON
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
 

@@ -32,6 +32,7 @@ type Status struct {
 	Tokens       int           `json:"tokens"`
 	Journal      int           `json:"journal"` // bytes that may not be on the server's disk yet
 	Slowest      []Slow        `json:"slowest"`
+	Loss         api.CFSLoss   `json:"loss,omitzero"` // the latest; it survives a restart
 }
 
 // Slow is the longest time that one type of request has taken.

@@ -63,7 +63,7 @@ func (s *Server) redo(l *link, r *rpc.Request) {
 		count, err := s.apply(l, r)
 		if before, _ := l.mark.repeat(r); r.Op == rpc.Write && count < before && lostInRedo(err) {
 			s.failFiles(unix.EIO, r.File)
-			s.failSyncs()
+			s.failDisk(errno(err))
 		}
 		return
 	}

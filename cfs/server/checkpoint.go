@@ -45,7 +45,7 @@ func (s *Server) checkpoint() error {
 		}
 		s.config.Log.Warn("cannot sync changes to the disk", "op", "cfs", "export", s.config.Dir, "err", err)
 		s.doubt(errno(err))
-		s.failSyncs() // the next syncfs may succeed without the data
+		s.failDisk(errno(err)) // the next syncfs may succeed without the data
 		s.findFailures(slices.Collect(maps.Keys(s.unstable)))
 		return fmt.Errorf("sync %s: %w", s.config.Dir, err)
 	}

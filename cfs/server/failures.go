@@ -4,11 +4,13 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/api"
 )
 
 // maxFailures is the number of failures at which those of unused files are dropped.
@@ -128,6 +130,16 @@ func (s *Server) failSyncs() {
 	s.syncFailure = newFailureID()
 	s.storeFailure("", &failure{id: s.syncFailure, slot: syncSlot})
 }
+
+// failDisk is failSyncs for changes that the server had accepted.
+func (s *Server) failDisk(e unix.Errno) {
+	if s.failSyncs(); !s.Lost() {
+		s.diskLoss.Store(&api.CFSLoss{Time: time.Now(), Cause: "disk: " + e.Error()})
+	}
+}
+
+// DiskLoss returns the latest loss of changes that this server had accepted, or nil. It does not block.
+func (s *Server) DiskLoss() *api.CFSLoss { return s.diskLoss.Load() }
 
 // reportFailure puts the failure of a file into the reply to Fsync, if it is due.
 func (s *Server) reportFailure(l *link, r *rpc.Request, reply *rpc.Reply) {

@@ -18,6 +18,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 )
@@ -54,7 +55,8 @@ type Server struct {
 	life    context.Context // of snapshots
 	end     context.CancelCauseFunc
 
-	lost atomic.Bool // see doubt
+	lost     atomic.Bool // see doubt
+	diskLoss atomic.Pointer[api.CFSLoss]
 
 	syncing sync.Mutex
 

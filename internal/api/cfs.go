@@ -28,6 +28,13 @@ type CFSWarning struct {
 	Advice  string `json:"advice"`
 }
 
+// CFSLoss describes writes that were acknowledged to a program, but may not have been stored.
+type CFSLoss struct {
+	Time  time.Time `json:"time"`
+	File  string    `json:"file,omitempty"` // relative to the mount, if it is known
+	Cause string    `json:"cause"`
+}
+
 // CFSMount is one file system, as the client of a node sees it. It counts since the role cfs was started.
 type CFSMount struct {
 	Name      string        `json:"name"` // the source in /proc/mounts
@@ -55,6 +62,7 @@ type CFSMount struct {
 	Slowest      []CFSSlow `json:"slowest,omitempty"`
 
 	Warning *CFSWarning `json:"warning,omitempty"`
+	Loss    CFSLoss     `json:"loss,omitzero"` // the latest of this node's client or server
 
 	Sessions []id.Node  `json:"sessions,omitempty"` // on the node that serves it: who has one
 	Server   *CFSServer `json:"server,omitempty"`   // nil: it was not asked, or does not answer

@@ -160,6 +160,7 @@ func (sv *Supervisor) Run(ctx context.Context) {
 			return
 		}
 		sv.Warnings.publishUnsaved(ctx)
+		sv.Warnings.publishLosses(ctx, s.Mounts)
 		sv.setStatus(cmp.Or(diagnose(s, err), sv.Warnings.first()))
 		select {
 		case <-ctx.Done():

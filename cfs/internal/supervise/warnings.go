@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"ssi/cfs/cfsd"
 	"ssi/cfs/internal/catalog"
@@ -12,7 +13,11 @@ import (
 	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
+	"ssi/internal/whole"
 )
+
+// publishedPrefix starts the name of a file that holds the time of the last published loss in a file system.
+const publishedPrefix = cfsd.Dir + "/.published-"
 
 // Warnings finds problems that need the operator's attention although CFS works.
 type Warnings struct {
@@ -47,6 +52,26 @@ func (w *Warnings) publishUnsaved(ctx context.Context) {
 		w.Catalog.Write(ctx, registry.PutOp(w.unsavedKey(), all, 0)) == nil {
 		for _, path := range records {
 			_ = os.Remove(path) // on failure, the record is published again
+		}
+	}
+}
+
+// publishLosses copies new losses to the registry, where they stay until the operator removes them. After an error,
+// the next call tries again.
+func (w *Warnings) publishLosses(ctx context.Context, mounts []api.CFSMount) {
+	for _, m := range mounts {
+		if m.Loss.Time.IsZero() || !w.Cluster.Serving().Load().OK {
+			continue
+		}
+		at := m.Loss.Time.UTC()
+		mark, stamp := publishedPrefix+m.Name, at.Format(time.RFC3339Nano)
+		if last, _ := os.ReadFile(mark); string(last) == stamp {
+			continue
+		}
+		text := fmt.Appendf(nil, "node %d may have lost writes to %.100q and other files at %s (%s)",
+			w.Cluster.Self(), filepath.Join(m.Dir, m.Loss.File), at.Format(time.RFC3339), m.Loss.Cause)
+		if w.Catalog.Write(ctx, registry.PutOp(w.unsavedKey(), text, 0)) == nil {
+			_ = whole.Write(mark, 0o600, []byte(stamp)) // otherwise it is published again
 		}
 	}
 }
