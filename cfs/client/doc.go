@@ -5,7 +5,9 @@
 // With a read token for an inode, the client answers requests without contacting the server and lets the kernel cache
 // attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
 // program continue, and sends the change to the server within a millisecond. The client waits only for operations that
-// can fail. A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
+// can fail, and for writes to a file that another node has open.
+//
+// A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
 // nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go). An inode
 // is "held" by a request that has pinned its token and refreshed its attributes.
 //
