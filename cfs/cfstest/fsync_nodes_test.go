@@ -57,7 +57,7 @@ func TestLossSurvivesServer(t *testing.T) {
 		t.Run(end.Act, func(t *testing.T) {
 			c := Start(t, Options{Nodes: 3, FS: "ext4", Size: 2 * lossDiskSize, Checkpoints: time.Hour})
 			f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
-			c.Do(Sync(1), Silence(1))
+			c.Do(Sync(1), Sync(2), Sync(3), Silence(1)) // a full disk could not record new sessions
 			testkit.Must(t, writeAt(f, page, string(make([]byte, 64*page))))
 			filler := keptOpen(t, c.Export+"/filler", "", 0)
 			if err := unix.Fallocate(int(filler.Fd()), 0, 0, 2*lossDiskSize); !errors.Is(err, unix.ENOSPC) {

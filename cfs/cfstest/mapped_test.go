@@ -151,6 +151,9 @@ func TestIdleOpenOfDamagedFile(t *testing.T) {
 				}
 			}
 			c.Do(Kill(2), Run(2))
+			if idle.Sync() == nil { // before another call tells the new daemon of the damage
+				t.Error("fsync succeeded")
+			}
 			wantDamaged(t, idle)
 		})
 	}

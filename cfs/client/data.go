@@ -206,7 +206,7 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 	if e == unix.ESTALE { // the file is gone, so there is nothing to sync
 		e = 0
 	}
-	if n.damaged || n.traits&rpc.Damaged != 0 {
+	if n.damaged {
 		e = unix.EIO
 	}
 	return cmp.Or(q.takeSyncError(n, q.opens[handle]), q.checkOpenFile(handle), e)

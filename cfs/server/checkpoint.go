@@ -96,6 +96,9 @@ func (s *Server) fsync(l *link, r *rpc.Request) {
 		if s.reportFailure(l, r, reply); reply.Errno != 0 {
 			return nil
 		}
+		if s.mappings.damaged(r.File) {
+			return unix.EIO
+		}
 		return err
 	})
 }
