@@ -22,33 +22,44 @@ func wantOneSyncfsError(t *testing.T, c *Cluster, node int) {
 	}
 }
 
-// A node that returns from an eviction tells the others which files have lost writes.
+// A node that returns from an eviction reports its lost writes, but not to a program that has recovered elsewhere.
 func TestEvictedNodeReportsLoss(t *testing.T) {
-	c := Start(t, Options{Checkpoints: time.Hour})
-	files := map[string]*os.File{"/buffered": twin(t, c, "/buffered")}
-	for _, name := range []string{"/unsent", "/taken"} {
-		files[name] = keptOpen(t, c.Dir(1)+name, "old", 0)
-	}
-	testkit.Must(t, keptOpen(t, c.Dir(1)+"/sent", "old", 0).Sync())
-	testkit.Must(t, writeAt(files["/buffered"], 0, string(make([]byte, page))))
-	c.Do(Silence(1))
-	for _, f := range files {
+	for _, buffered := range []bool{false, true} {
+		c := Start(t, Options{Checkpoints: time.Hour})
+		var f *os.File
+		if buffered {
+			f = twin(t, c, "/f")
+		} else {
+			f = keptOpen(t, c.Dir(1)+"/f", "", 0)
+		}
+		testkit.Must(t, writeAt(f, 0, string(make([]byte, page))))
+		c.Do(Silence(1))
 		testkit.Must(t, writeAt(f, 0, "new"))
+		c.Do(Evict(1), Mend(1))
+		awaitEviction(t, c)
+		wantOneSyncfsError(t, c, 1)
+		if c.Do(Kill(1), Run(1)); c.Status(1).Loss.File == "" || !c.Status(2).Loss.Time.IsZero() {
+			t.Errorf("the status shows the losses %v and %v, want only the first", c.Status(1).Loss, c.Status(2).Loss)
+		}
+		testkit.Must(t, openFile(t, c.Dir(2)+"/f", os.O_RDWR).Sync())
+		syncDirectory(t, c.Dir(2))
+		if f.Sync() == nil {
+			t.Error("the writer's fsync succeeded")
+		}
 	}
-	c.Do(Evict(1))
-	successor := keptOpen(t, c.Dir(2)+"/taken", "recovered", 0)
-	c.Do(Mend(1))
+}
+
+// Changes that fsync(2) has stored are still in the log when their node is evicted by the next server.
+func TestSyncedChangesAreNotLost(t *testing.T) {
+	c := Start(t, Options{FS: "ext4", Checkpoints: time.Hour})
+	testkit.Must(t, keptOpen(t, c.Dir(1)+"/f", "synced", 0).Sync())
+	c.Do(Pause(1), PowerCut(Server), Run(Server), Evict(1), Resume(1))
 	awaitEviction(t, c)
-	wantOneSyncfsError(t, c, 1)
-	if c.Do(Kill(1), Run(1)); c.Status(1).Loss.File == "" || !c.Status(2).Loss.Time.IsZero() {
-		t.Errorf("the status shows the losses %v and %v, want only the first", c.Status(1).Loss, c.Status(2).Loss)
+	wantContent(t, c.Dir(1)+"/f", "synced")
+	if loss := c.Status(1).Loss; !loss.Time.IsZero() {
+		t.Errorf("the status shows the loss %v", loss)
 	}
-	wantOneSyncfsError(t, c, 2)
-	for _, name := range []string{"/unsent", "/buffered"} {
-		wantOneSyncError(t, openFile(t, c.Dir(2)+name, os.O_RDONLY))
-	}
-	wantOneSyncError(t, files["/unsent"], files["/taken"])
-	testkit.Must(t, errors.Join(successor.Sync(), openFile(t, c.Dir(2)+"/sent", os.O_RDONLY).Sync()))
+	testkit.Must(t, errors.Join(openFile(t, c.Dir(2)+"/f", os.O_RDONLY).Sync(), c.Syncfs(2)))
 }
 
 // The record of a failed write outlives the writer's node and the server, even on a full disk.
@@ -66,6 +77,12 @@ func TestLossSurvivesServer(t *testing.T) {
 			testkit.Must(t, filler.Close())
 			c.Do(Mend(1))
 			first, second := openFile(t, c.Dir(2)+"/f", os.O_RDONLY), openFile(t, c.Dir(3)+"/f", os.O_RDONLY)
+			if loss := c.Status(1).Loss; !loss.Time.IsZero() { // any user could cause it
+				t.Errorf("the status shows the loss %v", loss)
+			}
+			if end.Act == PowerCut(Server).Act {
+				c.Do(Sync(1)) // a checkpoint stores the record
+			}
 			c.Do(PowerCut(1), end, Run(Server), Evict(1))
 			wantOneSyncError(t, first)
 			wantOneSyncfsError(t, c, 2)
@@ -79,8 +96,8 @@ func TestLossSurvivesServer(t *testing.T) {
 	}
 }
 
-// A client of e6d5524d does not say whether a program waits for its write.
-func TestLossOfReleasedClient(t *testing.T) {
+// A client of e6d5524d does not say whether a program waits for its write. On a full disk, it usually does.
+func TestRefusedWriteOfReleasedClient(t *testing.T) {
 	c := Start(t, Options{Nodes: 1, Size: 1 << 20})
 	f := keptOpen(t, c.Dir(1)+"/f", "", 0)
 	old := dialStray(t, c).join(1, 0)
@@ -89,8 +106,7 @@ func TestLossOfReleasedClient(t *testing.T) {
 	fillTmpfs(t, c.Export)
 	old.refused(rpc.Request{Op: rpc.Write, File: file, Data: []byte("lost")})
 	old.send(rpc.Request{Op: rpc.Release, File: file})
-	wantOneSyncfsError(t, c, 1)
-	wantOneSyncError(t, f)
+	testkit.Must(t, errors.Join(c.Syncfs(1), f.Sync()))
 }
 
 // A writer learns of a disk error before it empties its log, after which syncfs(2) does not wait for the server.

@@ -3,10 +3,12 @@ package client
 import (
 	"encoding/binary"
 	"encoding/json"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
+	"ssi/internal/api"
 	"ssi/internal/wire"
 )
 
@@ -19,8 +21,7 @@ type asyncErrors struct {
 	errSeq   uint32 // counts the errors
 	reporter uint64 // the last fsync request that returned err, or 0 if it is unreported
 	unseen   bool   // neither fsync nor close has returned err
-	lossID   uint64 // the last loss that the server has reported or is told of
-	unshared bool   // the server has yet to be told; see recordUnsent
+	lossID   uint64 // the last loss that the server has reported
 }
 
 // errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
@@ -30,7 +31,6 @@ type errorCursor struct{ sync, close uint32 }
 type savedErrors struct {
 	Errno, Seq       uint32
 	Reporter, LossID uint64
-	Unshared         bool
 }
 
 func (l *asyncErrors) unreported() bool { return l.err != 0 && l.reporter == 0 }
@@ -58,10 +58,15 @@ func (c *Client) failFile(n *inode, e unix.Errno) {
 // drops it, because the process may be killed in between.
 func (c *Client) recordLoss(e unix.Errno, files ...rpc.Handle) {
 	c.failSyncs(e, files...)
-	c.setLastLoss(e, c.getInode(files[0]))
+	if e != unix.EIO { // any user can cause errors such as EDQUOT
+		return
+	}
+	c.status.Loss = api.CFSLoss{Time: time.Now(), File: c.getInode(files[0]).path(), Cause: e.Error()}
+	value, _ := json.Marshal(c.status.Loss) // plain data
+	c.saveState(stateKey(keyLastLoss, 0, ""), value)
 }
 
-// failSyncs makes this node's next syncfs(2) fail, and fsync(2) of the files.
+// failSyncs makes the next syncfs(2) fail, and fsync(2) of the files on this node.
 func (c *Client) failSyncs(e unix.Errno, files ...rpc.Handle) {
 	for _, h := range files {
 		c.failFile(c.getInode(h), e)
@@ -107,7 +112,7 @@ func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
 }
 
 func (c *Client) saveErrors(n *inode) {
-	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID, n.unshared}
+	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID}
 	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, saved))
 }
 
@@ -123,7 +128,7 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		var s savedErrors
 		wire.Decode(e[1], &s)
 		n := c.getInode(string(e[0][8:]))
-		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID, s.Unshared}
+		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID}
 		if n.hasPages && n.dir == nil {
 			n.rejections++
 		}
@@ -132,7 +137,7 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		c.diskLossID = binary.BigEndian.Uint64(e[1])
 	}
 	for _, e := range entries[keyLastLoss] {
-		_ = json.Unmarshal(e[1], &c.status.Loss) // setLastLoss has encoded it
+		_ = json.Unmarshal(e[1], &c.status.Loss) // recordLoss has encoded it
 	}
 	for _, e := range entries[keyCursor] {
 		if o := c.opens[binary.BigEndian.Uint64(e[0])]; o != nil {

@@ -128,10 +128,10 @@ func (q *request) setattr(n *inode) unix.Errno {
 			return e
 		}
 		q.resyncWBSize(n)
-		if e := q.publishSize(n); e != 0 {
+		if e := ignoreKill(q.publishSize(n)); e != 0 {
 			return e
 		}
-		if e := q.publishOwnership(n, nil); e != 0 {
+		if e := ignoreKill(q.publishOwnership(n, nil)); e != 0 {
 			return e
 		}
 		return q.answerSetattr(n)
@@ -195,8 +195,8 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	q.saveInode(n)
 	q.invalidateWBAttr(n) // the file may be set-user-ID now
 	n.padded = n.padded || n.hasPages && n.attr.Size < before
-	if e = q.publishOwnership(n, &oldOwner); e == 0 && n.attr.Size > before {
-		return q.publishSize(n)
+	if e = ignoreKill(q.publishOwnership(n, &oldOwner)); e == 0 && n.attr.Size > before {
+		return ignoreKill(q.publishSize(n))
 	} else if e == 0 && n.attr.Size < before {
 		return q.deliverShared(n)
 	}

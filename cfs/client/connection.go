@@ -147,7 +147,7 @@ func (c *Client) nextReply(conn *rpc.Conn) (*rpc.Reply, error) {
 func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	switch {
 	case reply.Errno == unix.ESTALE:
-		c.handleEviction(reply.Count)
+		c.handleEviction()
 		return errors.New("the server has evicted this node: unwritten changes and locks are lost")
 	case reply.Errno == unix.EPROTO:
 		return errors.New("the server uses an incompatible protocol version")
@@ -180,12 +180,7 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 		c.send(&rpc.Request{Op: rpc.Claim, Claims: claims})
 	}
 	c.send(&rpc.Request{Op: rpc.Ready})
-	c.cancelLossReports()
-	pending := slices.Sorted(maps.Keys(c.calls))
-	for _, n := range c.handles {
-		c.shareLoss(n)
-	}
-	for _, tag := range pending {
+	for _, tag := range slices.Sorted(maps.Keys(c.calls)) {
 		c.send(c.calls[tag].request)
 		if c.calls[tag].cancelled {
 			c.send(&rpc.Request{Op: rpc.Cancel, Offset: tag})

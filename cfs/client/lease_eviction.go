@@ -129,7 +129,7 @@ func (c *Client) handleServerReboot() {
 
 // handleEviction starts a new session after the server has ended the current one. It discards all state that depended
 // on the old tokens.
-func (c *Client) handleEviction(serverBoot uint64) {
+func (c *Client) handleEviction() {
 	c.status.Evictions++
 	for _, o := range c.opens {
 		if len(c.locks.Locks(o.inode.handle)) > 0 {
@@ -154,7 +154,7 @@ func (c *Client) handleEviction(serverBoot uint64) {
 			n.dir.version = 0 // this node's own changes may be lost
 		}
 	}
-	c.discardLog(serverBoot != c.boot)
+	c.discardLog()
 	calls := maps.Clone(c.calls)
 	clear(c.calls)
 	c.newSession()

@@ -230,16 +230,16 @@ func (c *Client) trimLog() {
 	c.changed.wake()
 }
 
-// discardLog fails and drops all changes that are not stable. Unless the server has rebooted, it has those that it has
-// answered.
-func (c *Client) discardLog(rebooted bool) {
+// discardLog fails and drops all changes that are not stable. The operator is not told of those that the server has
+// answered: it usually has them, and fsync(2) may have stored them.
+func (c *Client) discardLog() {
 	for i, ch := range c.unstable {
 		if ch.stamp <= c.stable {
 			continue
 		}
 		r := ch.request()
-		if ch.answered() && rebooted && ch.errno() == 0 || !ch.answered() && !ch.awaited {
-			c.recordUnsent(unix.EIO, r.Files()...)
+		if !ch.answered() && !ch.awaited {
+			c.recordLoss(unix.EIO, r.Files()...)
 		} else {
 			c.failSyncs(unix.EIO, r.Files()...)
 		}

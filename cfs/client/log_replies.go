@@ -65,7 +65,7 @@ func (c *Client) handleReplayReply(reply *rpc.Reply) {
 		return
 	}
 	r := c.unstable[i].request()
-	c.recordUnsent(unix.EIO, r.Files()...)
+	c.recordLoss(unix.EIO, r.Files()...)
 	binary.BigEndian.PutUint16(c.unstable[i].record[offErrno:], uint16(reply.Errno))
 	c.config.Log.Warn("change lost in replay", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
 	c.failChange(r)

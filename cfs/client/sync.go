@@ -45,11 +45,13 @@ type Failure struct {
 // savedFailure is the latest Failure.
 type savedFailure struct {
 	Failure
-	Reported bool // by Syncfs
+	Reported bool    // by Syncfs
+	Own      Failure // the latest of this node's own changes
 }
 
 func (c *Client) recordFailure(e unix.Errno) {
-	c.failure = savedFailure{Failure: Failure{sys.Boottime(), uint32(e)}}
+	f := Failure{sys.Boottime(), uint32(e)}
+	c.failure = savedFailure{Failure: f, Own: f}
 	c.saveFailure()
 }
 
@@ -62,7 +64,8 @@ func (c *Client) noteDiskLoss(reply *rpc.Reply) {
 		if c.failure.Errno != 0 && !c.failure.Reported { // it is more specific, and probably the same loss
 			e = unix.Errno(c.failure.Errno)
 		}
-		c.recordFailure(e)
+		c.failure.Failure, c.failure.Reported = Failure{sys.Boottime(), uint32(e)}, false
+		c.saveFailure()
 		c.setDiskLoss(reply.Count)
 	}
 }
@@ -72,11 +75,12 @@ func (c *Client) setDiskLoss(id uint64) {
 	c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, id))
 }
 
-// LastFailure returns the latest Failure, even if Syncfs has reported it.
+// LastFailure returns the latest Failure of this node's changes, even if Syncfs has reported it. It omits the losses
+// that the server reports: their time is unknown, and each node learns of them itself.
 func (c *Client) LastFailure() Failure {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.failure.Failure
+	return c.failure.Own
 }
 
 // Flush returns when everything that programs on this node have written so far, also through mappings, is on the

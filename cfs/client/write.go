@@ -43,11 +43,7 @@ func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno)
 		e = unix.ENOSPC
 	}
 	if e != 0 && e != errRestart && e != errStopped {
-		if len(q.recorded) == 0 || q.checkSession() != 0 {
-			q.recordUnsent(e, n.handle)
-		} else {
-			q.recordLoss(e, n.handle)
-		}
+		q.recordLoss(e, n.handle)
 		if n.hasRejected() && n.lostPageDrops == 0 {
 			// The pages cannot be dropped before this answer. Given an error, the kernel would return it from msync(2)
 			// at once (fuse_fsync in fs/fuse/file.c). So Fsync and Flush report it, after they have dropped the pages.
@@ -163,7 +159,16 @@ func (q *request) deliverShared(n *inode) unix.Errno {
 		return 0
 	}
 	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, n.noteOthers)
-	return noRestart(e)
+	return ignoreKill(noRestart(e))
+}
+
+// ignoreKill filters the result of a wait that follows a change. A killed caller never sees the success, but the
+// kernel needs it to update its size and pages.
+func ignoreKill(e unix.Errno) unix.Errno {
+	if e == unix.EINTR {
+		return 0
+	}
+	return e
 }
 
 // prepareWrite holds a file for a write(2), with room in the log, and returns the offset to write at.

@@ -81,7 +81,7 @@ func (c *Client) writeBack(wb *writeBackInode) {
 	})
 	if n := c.wbMount.inodes[wb.id]; err != nil && n != nil && n.wb == wb && !n.unseen && !c.stopped() {
 		c.config.Log.Warn("cannot write back buffered data", "op", "cfs", "mount", c.config.Name, "err", err)
-		c.recordUnsent(unix.EIO, n.handle)
+		c.failSyncs(unix.EIO, n.handle)
 	}
 }
 

@@ -35,7 +35,10 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 			reply.Errno = errno(err)
 		}
 		if err != nil || r.Op == rpc.Write && count < uint64(len(r.Data)) {
-			s.failChange(l, r, cmp.Or(reply.Errno, unix.ENOSPC))
+			if r.Use == rpc.Acknowledged {
+				s.failFiles(cmp.Or(reply.Errno, unix.ENOSPC), r.Files()...)
+				s.failSyncs()
+			}
 			m.FailedBefore, m.Failed, m.Count, m.Errno = m.Failed, r.Tag, uint32(count), uint16(reply.Errno)
 		}
 		m.Applied, news = r.Tag, err == nil

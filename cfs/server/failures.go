@@ -3,7 +3,6 @@ package server
 import (
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,62 +34,20 @@ func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
 	}
 	for _, h := range files {
 		if s.files.signed(h) {
-			s.setFailure(h, newFailureID(), e)
+			s.setFailure(h, e)
 		}
 	}
 }
 
-func (s *Server) setFailure(h rpc.Handle, id uint64, e unix.Errno) {
+func (s *Server) setFailure(h rpc.Handle, e unix.Errno) {
 	f := s.failures[h]
 	if f == nil {
 		s.trimFailures()
 		f = &failure{slot: s.slots.take()}
 		s.failures[h] = f
 	}
-	f.id, f.errno, f.due = id, e, nil
+	f.id, f.errno, f.due = newFailureID(), e, nil
 	s.storeFailure(h, f)
-}
-
-// failChange records the failure of a change, if its system call may have succeeded. It releases Server.mu.
-func (s *Server) failChange(l *link, r *rpc.Request, e unix.Errno) {
-	unknown := l.features == 0 && r.Op == rpc.Write // e6d5524d never sets rpc.Acknowledged
-	if r.Use != rpc.Acknowledged && !unknown {
-		return
-	}
-	first := slices.ContainsFunc(r.Files(), func(h rpc.Handle) bool {
-		return s.failures[h] == nil || s.failures[h].due != nil
-	})
-	s.failFiles(e, r.Files()...)
-	if s.failSyncs(); first { // clients do not replay a failed change
-		s.syncFailures()
-	}
-}
-
-// acceptLoss answers ReportLoss.
-func (s *Server) acceptLoss(l *link, r *rpc.Request) {
-	if f := s.failures[r.File]; f == nil || f.id != r.Offset {
-		if s.files.signed(r.File) && !s.takenOver(r.File, l.session) {
-			s.setFailure(r.File, r.Offset, unix.EIO)
-		}
-		s.failSyncs()
-	}
-	s.background(l, r, func(*rpc.Reply) error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.syncFailures()
-		return nil
-	})
-}
-
-// takenOver reports whether another node writes to a file whose token c has lost. A database that has recovered there
-// must not fail because its old node returns.
-func (s *Server) takenOver(h rpc.Handle, c *session) bool {
-	for node, mode := range s.tokens.Holders(h) {
-		if mode == token.Write {
-			return node != c.node
-		}
-	}
-	return s.uses(h, c)&rpc.Writing != 0
 }
 
 // resumeFailures makes the failures that the previous server had begun to report due on the nodes that have claimed
@@ -125,7 +82,8 @@ func (s *Server) trimFailures() {
 	s.failuresKept = len(s.failures)
 }
 
-// failSyncs records a loss for syncfs(2).
+// failSyncs records a loss for syncfs(2). Clients find its ID in Attr.Version of the root in the answer to Hello, and
+// in Count of the answers to Ready and Sync and of the News of a checkpoint.
 func (s *Server) failSyncs() {
 	s.syncFailure = newFailureID()
 	s.storeFailure("", &failure{id: s.syncFailure, slot: syncSlot})

@@ -87,7 +87,7 @@ func (s *Server) loadFailures() error {
 			s.dropFailure(h)
 			f := &failure{id: stored.ID, errno: unix.Errno(stored.Errno), slot: slot}
 			if s.failures[h] = f; duplicate {
-				s.setFailure(h, newFailureID(), f.errno)
+				s.setFailure(h, f.errno)
 			} else if stored.Reported {
 				f.due = map[*session]bool{} // see resumeFailures
 			}
@@ -99,7 +99,7 @@ func (s *Server) loadFailures() error {
 	return nil
 }
 
-// storeFailure writes the slot of a file's failure.
+// storeFailure writes the slot of a file's failure. The next checkpoint makes it survive a power cut.
 func (s *Server) storeFailure(h rpc.Handle, f *failure) {
 	stored := storedFailure{ID: f.id, Errno: uint16(f.errno), Reported: f.due != nil}
 	stored.HandleLen = uint8(copy(stored.Handle[:], h))
@@ -119,21 +119,10 @@ func (s *Server) writeSlots(first int, data []byte) {
 	if s.Lost() { // the clients replay their changes to the next server
 		return
 	}
-	s.noteStoreResult(s.withFailureFile(unix.O_WRONLY|unix.O_CREAT, func(f *os.File) error {
+	err := s.withFailureFile(unix.O_WRONLY|unix.O_CREAT, func(f *os.File) error {
 		_, err := f.WriteAt(data, int64(first)*slotSize)
 		return err
-	}))
-}
-
-// syncFailures makes the stored failures survive a power cut. It releases Server.mu.
-func (s *Server) syncFailures() {
-	s.mu.Unlock()
-	err := s.withFailureFile(unix.O_RDONLY, (*os.File).Sync)
-	s.mu.Lock()
-	s.noteStoreResult(err)
-}
-
-func (s *Server) noteStoreResult(err error) {
+	})
 	if err != nil && !s.slots.broken {
 		s.slots.broken = true
 		s.config.Log.Warn("cannot record failed writes for the next server", "op", "cfs", "export", s.config.Dir,

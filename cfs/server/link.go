@@ -73,7 +73,7 @@ func receive(l *link, buf []byte) (*rpc.Request, []byte, error) {
 
 func (s *Server) serve(l *link, node id.Node, hello *rpc.Request) (err error) {
 	if e := s.admit(l, node, hello); e != 0 {
-		l.Queue((&rpc.Reply{Kind: rpc.Answer, Tag: hello.Tag, Errno: e, Count: s.boot}).Append(nil), nil)
+		l.Queue((&rpc.Reply{Kind: rpc.Answer, Tag: hello.Tag, Errno: e}).Append(nil), nil)
 		l.Flush()
 		return fmt.Errorf("session refused: %w", e)
 	}

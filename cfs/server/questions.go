@@ -38,9 +38,6 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 	case rpc.Sync:
 		s.sync(l, r)
 		return nil
-	case rpc.ReportLoss:
-		s.acceptLoss(l, r)
-		return nil
 	case rpc.Reserve:
 		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })
 		return nil

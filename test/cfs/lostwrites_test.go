@@ -8,8 +8,8 @@ import (
 	"ssi/test/harness"
 )
 
-// The writes that a node loses when it is declared dead are reported on the other nodes, and by `ssi status` until the
-// operator dismisses the warning.
+// The writes that a node loses when it is declared dead are reported by syncfs(2) on other nodes, and by `ssi status`
+// until the operator dismisses the warning.
 func TestLostWritesAreReported(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
@@ -29,8 +29,8 @@ func TestLostWritesAreReported(t *testing.T) {
 	c.WaitState(1, writer, api.Up)
 
 	c.WaitOutput(leader, "ssi status", `may have lost writes to "/srv/data"`)
-	c.Script(writer, "sync")
-	c.ExpectStatus(nil, "onnode 1 sync /srv/data", 1, "^$", "Input/output error")
-	c.Script(leader, "clreg del /cfs-unsaved/"+writer.String())
+	c.Script(1, "sync /srv/data")
+	c.ExpectStatus(nil, "onnode 1 sync -f /srv/data", 1, "^$", "Input/output error")
+	c.Script(leader, "clreg del /cfs-lost/"+writer.String())
 	c.WaitOutput(leader, "ssi status", "Nothing is wrong")
 }

@@ -24,6 +24,7 @@ type mirrored struct {
 	servers map[int]*vmtest.Machine
 	legs    map[int]string // images
 	size    int64          // of each leg
+	evicted []int          // nodes that were declared dead while they wrote
 }
 
 // syncedCounting appends numbers to the file $1, and notes in /run those that fsync has acknowledged.
@@ -54,7 +55,7 @@ func withMirror(t *testing.T, s harness.Site, servers, device string) harness.Si
 func startMirrored(t *testing.T, s harness.Site, size int64, profile string) mirrored {
 	t.Helper()
 	s.Count, s.Voters = 3, 3
-	m := mirrored{harness.StartSite(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
+	m := mirrored{harness.StartSite(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size, nil}
 	m.Must(m.First, "ssi cluster init --name vm --node 1 --profile "+profile)
 	m.WaitOutput(m.First, "test -e "+api.RootMark+" && echo rooted", "rooted")
 	m.First.Type("exit") // this login is older than the cluster
@@ -100,7 +101,17 @@ func (m mirrored) whole(server int) {
 	m.T.Helper()
 	mirrorIs(m.Machines, server, "in sync")
 	m.WaitOutput(m.First, "ssi onall findmnt -no FSTYPE /srv/d | grep -c fuse.cfs | sed s/$/times/", "3times")
-	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
+	waitHealthy(m.Machines, m.evicted...)
+}
+
+// waitHealthy waits until nothing is wrong, except that the given nodes may have lost writes.
+func waitHealthy(m *harness.Machines, lossy ...int) {
+	m.T.Helper()
+	var dismiss []byte
+	for _, n := range lossy {
+		dismiss = fmt.Appendf(dismiss, "ssi clreg del /cfs-lost/%d; ", n)
+	}
+	m.WaitOutput(m.First, string(dismiss)+"ssi status", "Nothing is wrong")
 }
 
 // behind starts a program in the background on a node. Its output and exit status go to a file in /run.
@@ -153,6 +164,7 @@ func TestMachinesMirror(t *testing.T) {
 	mirrorIs(m.Machines, 2, "node 3 is outdated")
 	goesOn("a server has stood still")
 	m.servers[3].Resume()
+	m.evicted = []int{3}
 	m.whole(2)
 	onNode(m.Machines, 3, "touch /run/enough; cmp -n $(wc -c </run/own.synced) /srv/d/own /run/own.synced")
 	goesOn("it has woken up")
@@ -240,5 +252,5 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	plug(1, "c", ":")
 	mirrorIs(m, 2, "in sync")
 	m.ExpectLine(m.First, "ssi cfs move /srv/d 1", "Node 1 serves /srv/d.")
-	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
+	waitHealthy(m, 1, 2) // the stale leg lacked writes
 }

@@ -33,6 +33,9 @@ type Warnings struct {
 // unsavedKey is the registry key that describes this node's last failure to store its writes.
 func (w *Warnings) unsavedKey() string { return fmt.Sprintf("/cfs-unsaved/%d", w.Cluster.Self()) }
 
+// lostKey is the registry key that describes the latest loss of acknowledged writes on this node or its disks.
+func (w *Warnings) lostKey() string { return fmt.Sprintf("/cfs-lost/%d", w.Cluster.Self()) }
+
 // publishUnsaved moves the records of unsaved writes to the registry, where they survive the reboot of a diskless
 // node. After an error, the records remain for the next call.
 func (w *Warnings) publishUnsaved(ctx context.Context) {
@@ -70,7 +73,7 @@ func (w *Warnings) publishLosses(ctx context.Context, mounts []api.CFSMount) {
 		}
 		text := fmt.Appendf(nil, "node %d may have lost writes to %.100q and other files at %s (%s)",
 			w.Cluster.Self(), filepath.Join(m.Dir, m.Loss.File), at.Format(time.RFC3339), m.Loss.Cause)
-		if w.Catalog.Write(ctx, registry.PutOp(w.unsavedKey(), text, 0)) == nil {
+		if w.Catalog.Write(ctx, registry.PutOp(w.lostKey(), text, 0)) == nil {
 			_ = whole.Write(mark, 0o600, []byte(stamp)) // otherwise it is published again
 		}
 	}
@@ -78,10 +81,6 @@ func (w *Warnings) publishLosses(ctx context.Context, mounts []api.CFSMount) {
 
 // first returns the most important warning, or the zero value.
 func (w *Warnings) first() api.PartInfo {
-	if e, err := w.Cluster.Registry().Stale().Get(w.unsavedKey()); err == nil {
-		return api.PartInfo{Wrong: string(e.Value),
-			Todo: "check the files that the node wrote last, then run `clreg del " + w.unsavedKey() + "`"}
-	}
 	if err := w.Protect(); err != nil {
 		return api.PartInfo{Wrong: err.Error(), Todo: "stop the process, or restart it from a new login"}
 	}
@@ -90,6 +89,12 @@ func (w *Warnings) first() api.PartInfo {
 	}
 	if err := keeper.CheckDeviceNumbers(); err != nil {
 		return api.PartInfo{Wrong: err.Error(), Todo: "restart this machine; until then its processes cannot migrate"}
+	}
+	for _, key := range []string{w.unsavedKey(), w.lostKey()} { // last, because they stay until they are removed
+		if e, err := w.Cluster.Registry().Stale().Get(key); err == nil {
+			return api.PartInfo{Wrong: string(e.Value),
+				Todo: "check the files that the node wrote last, then run `clreg del " + key + "`"}
+		}
 	}
 	return api.PartInfo{}
 }
