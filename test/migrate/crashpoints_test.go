@@ -14,7 +14,7 @@ import (
 )
 
 // TestRexecdKilledAnywhere kills rexecd at random system calls of a migration, on the source, the target and the home
-// node. The process must continue on one node, with its threads, input, output and sockets.
+// node. The process must continue on one node, with its threads, input, output, sockets and relays.
 func TestRexecdKilledAnywhere(t *testing.T) {
 	t.Parallel()
 	const program = "/usr/bin/python3 -B /tmp/crashpoints.py"

@@ -22,7 +22,8 @@ libc.ptrace.argtypes = [ctypes.c_long] * 4
 PORT, BLOCK, REPLY, TIMEOUT = 7301, 20000, 600000, 60
 # The calls that change what outlives the daemon. ptrace requests and socket options count as different calls.
 CALLS = {1: "write", 3: "close", 18: "pwrite", 42: "connect", 46: "sendmsg", 48: "shutdown", 49: "bind",
-         50: "listen", 54: "setsockopt", 263: "unlinkat", 276: "tee", 319: "memfd_create", 424: "pidfd_send_signal"}
+         50: "listen", 54: "setsockopt", 263: "unlinkat", 275: "splice", 276: "tee", 299: "recvmmsg",
+         307: "sendmmsg", 319: "memfd_create", 424: "pidfd_send_signal"}
 REQUESTS = {7: "cont", 17: "detach", 24: "syscall", 0x4200: "setoptions", 0x4205: "setregset", 0x4206: "seize",
             0x420B: "setsigmask"}
 
@@ -80,15 +81,22 @@ def killer(node):
         conn.send(b"killed\n" if os.waitpid(tracer, 0)[1] == 0 else b"\n")
 
 
-def worker(port):
-    """Hashes a block from a connection, a line of input and a byte from a new connection, in another thread."""
+def worker(port, source, sink, unix):
+    """Hashes a block from a connection, a line of input and a byte from a new connection, in another thread.
+
+    It also echoes a block from one pipe to another, and on a Unix socket.
+    """
     conn, listener = socket.create_connection(("10.85.0.1", port)), socket.create_server(("10.85.0.1", 0))
     conn.setsockopt(socket.SOL_SOCKET, 32, 2 * REPLY)  # SO_SNDBUFFORCE
     pool, digest, ballast = concurrent.futures.ThreadPoolExecutor(1), hashlib.md5(), b"x" * 1000000
     signal.signal(signal.SIGUSR1, lambda *_: digest.update(b"signal"))
     os.write(1, b"%d\n" % listener.getsockname()[1])
     stream = conn.makefile("rb")
+    echoes = [(open(a, "rb", closefd=False), open(b, "wb", closefd=False)) for a, b in ((source, sink), (unix, unix))]
     while block := stream.read(BLOCK):
+        for reader, writer in echoes:
+            writer.write(reader.read(BLOCK))
+            writer.flush()
         with listener.accept()[0] as other:
             pool.submit(digest.update, block + os.read(0, 8) + other.recv(1)).result()
         signal.raise_signal(signal.SIGUSR1)
@@ -97,19 +105,34 @@ def worker(port):
         os.write(1, b"%s %d\n" % (digest.hexdigest().encode(), libc.syscall(0x5501)))
 
 
+def read(fd, size):
+    data = b""
+    while len(data) < size:
+        assert select.select([fd], [], [], TIMEOUT)[0], "a relay is stuck"
+        if not (more := os.read(fd, size - len(data))):
+            break
+        data += more
+    return data
+
+
 class Driver:
     """During each migration the worker has unread input, half of a block, and a reply that is partly unsent."""
 
     def __init__(self):
         self.killers = {n: socket.create_connection((f"10.85.0.{n}", PORT), TIMEOUT).makefile("rw") for n in (1, 2, 3)}
+        there, back, unix = os.pipe(), os.pipe(), [end.detach() for end in socket.socketpair()]
+        theirs, self.sinks, self.sources = (there[0], back[1], unix[1]), (there[1], unix[0]), (back[0], unix[0])
         with socket.create_server(("10.85.0.1", 0)) as listener:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, REPLY // 8)
             command = [sys.executable, "-BS", __file__, "worker", str(listener.getsockname()[1])]
-            self.worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+            self.worker = subprocess.Popen(command + list(map(str, theirs)), stdin=subprocess.PIPE,
+                                           stdout=subprocess.PIPE, bufsize=0, pass_fds=theirs)
             self.conn = listener.accept()[0]
+        for fd in theirs:
+            os.close(fd)
         self.conn.settimeout(TIMEOUT)
         self.replies, self.port = self.conn.makefile("rb"), int(self.worker.stdout.readline())
-        self.digest, self.reply, self.node = hashlib.md5(), b"", 1
+        self.digest, self.reply, self.echo, self.node = hashlib.md5(), b"", b"", 1
 
     def ask(self, node, request):
         print(request, file=self.killers[node], flush=True)
@@ -119,7 +142,12 @@ class Driver:
         block, line = os.urandom(BLOCK), os.urandom(8)
         self.conn.sendall(block[:9000])
         self.worker.stdin.write(line)
+        for fd in self.sinks:
+            os.write(fd, block)
         result = meanwhile()
+        for fd in self.sources:
+            assert read(fd, len(self.echo)) == self.echo, "wrong data from a relay"
+        self.echo = block
         self.conn.sendall(block[9000:])
         assert self.replies.read(len(self.reply)) == self.reply, "wrong data from the connection"
         with socket.create_connection(("10.85.0.1", self.port), TIMEOUT) as other:
@@ -170,6 +198,8 @@ def driver(seed, rounds):
                 kills += run.play(source, target, victim, memory, name, number)["killed"]
     run.conn.shutdown(socket.SHUT_WR)
     assert run.worker.wait(TIMEOUT) == 0
+    for fd in run.sources:
+        assert read(fd, BLOCK + 1) == run.echo, "wrong data at the end of a relay"
     print(f"survived {kills} crashes")
 
 

@@ -99,7 +99,7 @@ func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }
 // It ignores those for whose description from Keeper.Take exempt returns true.
 func (p *Process) NeedsKeeper(exempt func(description []byte) bool) bool {
 	return slices.ContainsFunc(p.Files, func(f *File) bool {
-		return isKept(f) && (f.Kind != kindSteered || !exempt(f.Data))
+		return isKept(f) && (f.Kind == kindServed || !exempt(f.Data))
 	})
 }
 

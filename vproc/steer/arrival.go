@@ -26,16 +26,17 @@ type Arrival struct {
 	forwarders []*forwarder
 
 	record    *keeper.Record // see Store
-	recovered []int          // the stored sockets that Reopen has yet to return
+	recovered []int          // the stored files that Reopen has yet to return
 }
 
 // arriving is a socket of IP.
 type arriving struct {
 	*socket.State
-	fd    int
-	flow  flow
-	guest *guest
-	route *route // it comes home; without either it has no address
+	fd         int
+	substitute int // what the process gets if this is the connection of a relay; else -1
+	flow       flow
+	guest      *guest
+	route      *route // it comes home; without either it has no address
 }
 
 // Arrive begins one for a process of a user.
@@ -74,11 +75,12 @@ func (a *Arrival) Reopen(description []byte) (int, error) {
 	case f.Named != nil:
 		return a.reopenNamed(f.Named, theirs)
 	}
-	return theirs, nil
+	in.substitute = theirs
+	return dup(theirs)
 }
 
 func (a *Arrival) reopenSocket(f *File) (*arriving, error) {
-	in := &arriving{State: f.Socket, fd: -1, flow: flowOf(f.Socket)}
+	in := &arriving{State: f.Socket, fd: -1, substitute: -1, flow: flowOf(f.Socket)}
 	a.sockets = append(a.sockets, in)
 	switch owner := id.Node(f.Owner); {
 	case !in.Reachable():
@@ -179,12 +181,17 @@ func (a *Arrival) End(runs bool) {
 		if runs {
 			s.begin(in)
 		}
-		_ = unix.Close(in.fd)
+		_, _ = unix.Close(in.fd), unix.Close(in.substitute)
 	}
 	s.welcome(home)
 	for _, g := range a.guests {
 		g.moves--
 		s.warnLost(g.storeReleased())
+	}
+	if runs {
+		for _, r := range a.relays {
+			r.head().committed.Store(true)
+		}
 	}
 	a.record.Drop()
 	s.mu.Unlock()

@@ -47,8 +47,6 @@ type leaving struct {
 	flow  flow
 	guest *guest // nil: it is of this node
 	taken bool
-
-	relayed bool // it is one end of a relay's connection
 }
 
 // Depart begins one.
@@ -136,7 +134,6 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 		return nil, err
 	}
 	l.taken, f.Socket, f.Owner = true, l.State, uint32(d.s.c.Node)
-	l.relayed = f.Substitute != nil
 	if l.guest != nil {
 		f.Owner = uint32(l.guest.owner)
 	}
@@ -229,12 +226,18 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 func (d *Departure) End(left bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
+	var running []*relay
 	for _, r := range d.relays {
 		if left == (r.inode == 0) {
-			s.start(r)
+			r.head().committed.Store(true)
+			running = append(running, r)
 		} else {
 			s.end(r)
 		}
+	}
+	d.endSockets(left) // a relay must not use its connection while that is in repair mode
+	for _, r := range running {
+		s.start(r)
 	}
 	for _, f := range d.forwarders {
 		if left {
@@ -250,6 +253,11 @@ func (d *Departure) End(left bool) {
 			serve(false)
 		}
 	}
+}
+
+// endSockets is End for the sockets of IP. It drops the record.
+func (d *Departure) endSockets(left bool) {
+	s := d.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range d.sockets {
@@ -261,7 +269,7 @@ func (d *Departure) End(left bool) {
 			l.guest.release(l)
 		default:
 			l.Mute(l.fd)
-			r.moving, r.since, r.relayed = false, time.Now(), l.relayed
+			r.moving, r.since = false, time.Now()
 			s.hold(l.flow, r, l.fd)
 		}
 	}

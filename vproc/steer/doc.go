@@ -17,10 +17,11 @@
 //	departure.go, arrival.go        the source and target of a migration
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	guest.go, netns.go              claims and queued packets; the network namespace
-//	recover.go, *_records.go        taking over or releasing the sockets of a crashed daemon
+//	recover.go, *_records.go        taking over or releasing the sockets and relays of a crashed daemon
 //	transit.go                      the same for sockets whose migration it was committing
 //	relay.go, substitute.go         copying data; substitutes for files that stay behind
-//	pipe.go                         the messages of a pipe relay
+//	journal.go                      the data in a relay, which survives a crash
+//	transfer.go, pipe.go            moving that data with calls whose results also survive
 //	files.go                        regular files
 //	named.go                        named sockets; listener.go and datagrams.go implement the two kinds
 //	follow.go                       listeners on CFS, which migrate with the process

@@ -34,7 +34,6 @@ type route struct {
 	via     *tunnel   // brought the last claim
 	moving  bool      // it is still here, or here again, and a move is going to say what becomes of it
 	learned bool      // a guest has accepted it, and no report has had it yet
-	relayed bool      // it belongs to a relay, which ends with this daemon
 	v6only  bool
 	uid     uint32   // is charged for it
 	holder  *os.File // the placeholder; nil: that of its listener
@@ -87,7 +86,7 @@ func (s *Steering) openCapture() (err error) {
 			if time.Since(began) > parkTime {
 				s.dropLost(unknownHost)
 			}
-			s.drop(func(_ flow, r *route) bool { return r.node == 0 && time.Since(r.since) > parkTime })
+			s.reset(func(r *route) bool { return r.node == 0 && time.Since(r.since) > parkTime })
 			s.mu.Unlock()
 		}
 	})
@@ -206,7 +205,7 @@ func (s *Steering) replace(f flow, r *route, old int, create func() error) error
 		return err
 	}
 	defer func() { _ = unix.Close(guard) }()
-	if s.guards != nil && !r.relayed {
+	if s.guards != nil {
 		record := s.guards.NewRecord()
 		defer record.Drop()
 		s.warnLost(record.Store(wire.Append(nil, f), guard))
@@ -265,15 +264,19 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 	s.narrow()
 }
 
-// dropLost drops the routes to a node that has lost its guests, and resets their peers, which might otherwise wait for
-// ever. A peer answers a SYN-ACK with an ACK (RFC 5961, section 4), which this node's kernel answers with a reset.
-func (s *Steering) dropLost(node id.Node) {
+// dropLost resets the routes to a node that has lost its guests.
+func (s *Steering) dropLost(node id.Node) { s.reset(func(r *route) bool { return r.node == node }) }
+
+// reset drops routes and resets their peers, which might otherwise wait for ever. A peer answers a SYN-ACK with an ACK
+// (RFC 5961, section 4), which this node's kernel answers with a reset.
+func (s *Steering) reset(match func(*route) bool) {
 	var peers []flow
 	s.drop(func(f flow, r *route) bool {
-		if r.node == node && f.connection() {
+		lost := match(r)
+		if lost && f.connection() {
 			peers = append(peers, flow{f.Protocol, f.Remote, f.Local})
 		}
-		return r.node == node
+		return lost
 	})
 	if len(peers) == 0 || s.ctx.Err() != nil {
 		return

@@ -25,20 +25,22 @@ import (
 // SurvivesCrash reports whether the file that Departure.Take has described survives a crash of its host's daemon.
 func SurvivesCrash(description []byte) bool {
 	var f File
-	return proto.Unmarshal(description, &f) == nil && f.Substitute == nil
+	return proto.Unmarshal(description, &f) == nil && f.Served == nil && f.Named == nil
 }
 
-// Recover takes over the sockets of an earlier Steering, and keeps later ones for the next. It is called once, before
-// ReportLostGuests.
+// Recover takes over the sockets and relays of an earlier Steering, and keeps later ones for the next. It is called
+// once, before ReportLostGuests.
 func (s *Steering) Recover(keep *keeper.Client) (Interrupted, error) {
 	found := Interrupted{map[int]*Departure{}, map[string]*Arrival{}}
+	relays := recoveredRelays{}
+	defer s.restart(relays)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs [5]error
-	errs[0] = s.recoverSockets(keep)
+	errs[0] = errors.Join(s.recoverSockets(keep), s.recoverRelays(keep, relays))
 	s.guards, errs[1] = keep.Records("guard-sockets", s.recoverGuard)
 	s.transits, errs[2] = keep.Records("migrating-sockets", func(r *keeper.Record, data []byte, files []*os.File) {
-		s.warnLost(s.recoverTransit(found, r, data, files))
+		s.warnLost(s.recoverTransit(found, relays, r, data, files))
 	})
 	s.replaceRestored()
 	errs[3], errs[4] = s.revive(found.Departures), s.awaitHosts()
@@ -181,7 +183,7 @@ func (s *Steering) recoverGuest(set []*os.File) error {
 func (s *Steering) setHolder(r *route, holder *os.File) {
 	s.warnLost(s.placeholders.Remove(r.holder))
 	_ = r.holder.Close() // if it has one
-	if r.holder = holder; holder != nil && !r.relayed {
+	if r.holder = holder; holder != nil {
 		s.warnLost(s.placeholders.Add(holder))
 	}
 }

@@ -2,13 +2,15 @@ package steer
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/sys"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
 	"ssi/internal/usock"
 )
 
@@ -26,68 +28,70 @@ const (
 // relay copies between a pipe or a socket of unix(7) and a connection. While it is halted its fields say all.
 type relay struct {
 	near, far int
-	kind      int        // of the near socket; 0: it is a pipe
-	in, out   direction  // toward the near end, and away from it
-	inode     uint64     // of the near end, if that is the peer of a substitute; 0: it is the real file
-	file      uint64     // of what a Departure has taken it for
-	shared    bool       // other processes have the near end, too
-	sluice    sys.Sluice // of a pipe: another one that holds one buffer
-	mark      int        // of special.MarkMoved, or -1
+	kind      int       // of the near socket; 0: it is a pipe
+	in, out   direction // toward the near end, and away from it
+	inode     uint64    // of the near end, if that is the peer of a substitute; 0: it is the real file
+	file      uint64    // of what a Departure has taken it for
+	shared    bool      // other processes have the near end, too
+	packets   bool      // it is a pipe with O_DIRECT
+	stage     [2]int    // of a pipe: a private one through which the data passes
+	mark      int       // of special.MarkMoved, or -1
 	failure   error
+
+	id      uint64 // identifies it in a Transit
+	journal int
+	header  []byte         // the mapped start of the journal
+	record  *keeper.Record // nil if it is not stored
 
 	alarm  int       // an eventfd that halts it
 	halted chan bool // says whether it has, or has ended before; nil: it does not run. Guarded by Steering.mu
 }
 
-type direction struct {
-	pending []byte // read, and not written
-	buffer  []byte // where that is, if it is not new
-	ended   bool   // nothing more is to be read
-	over    bool   // nor to be written
-}
-
-// room is so many bytes after those that are pending.
-func (d *direction) room(n int) []byte {
-	if len(d.pending) == 0 || cap(d.pending)-len(d.pending) < n {
-		d.buffer = append(slices.Grow(d.buffer[:0], len(d.pending)+n), d.pending...)
-		d.pending = d.buffer
-	}
-	return d.pending[len(d.pending):][:n]
-}
-
-// add has so many bytes of the room be pending; a message has left room for its length.
-func (d *direction) add(n int, message bool) {
-	if message {
-		binary.BigEndian.PutUint32(d.pending[len(d.pending):][:lengthSize], uint32(n))
-		n += lengthSize
-	}
-	d.pending = d.pending[:len(d.pending)+n]
+func emptyRelay() *relay {
+	return &relay{near: -1, far: -1, stage: [2]int{-1, -1}, mark: -1, journal: -1, alarm: -1}
 }
 
 // newRelay takes the descriptors, whatever the error is.
-func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
-	r = &relay{near: near, far: far, kind: kind, in: direction{ended: !in, over: !in},
-		out: direction{ended: !out, over: !out}, sluice: [2]int{-1, -1}, mark: -1}
-	if r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil || kind != 0 || !out {
+func newRelay(near, far, kind int, in, out, packets bool) (r *relay, err error) {
+	r = emptyRelay()
+	r.id, r.near, r.far, r.kind, r.packets = rand.Uint64(), near, far, kind, packets
+	if err := r.createJournal(); err != nil {
 		return r, err
 	}
-	sluice, err := sys.Pipe(sys.PipeBuffer)
-	if err == nil {
-		r.sluice = sluice
+	r.in.set(cursor{ended: !in, over: !in})
+	r.out.set(cursor{ended: !out, over: !out})
+	if r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil || kind != 0 {
+		return r, err
 	}
-	return r, err
+	return r, r.openStage()
 }
 
 func (r *relay) messages() bool { return r.kind != unix.SOCK_STREAM }
 
+func (r *relay) closeNear() {
+	usock.CloseAll([]int{r.mark, r.near, r.stage[0], r.stage[1]})
+	r.mark, r.near, r.stage = -1, -1, [2]int{-1, -1}
+}
+
 func (r *relay) close() {
-	usock.CloseAll([]int{r.mark, r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]})
+	r.closeNear()
+	usock.CloseAll([]int{r.far, r.alarm, r.journal})
+	unmap(&r.header)
+	unmap(&r.in.buffer)
+	unmap(&r.out.buffer)
 }
 
 func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 
-// admit charges a new relay to a user.
+// admit charges a new relay to a user, and stores it.
 func (s *Steering) admit(r *relay, uid uint32) error {
+	if err := s.charge(r, uid); err != nil {
+		return err
+	}
+	return s.store(r)
+}
+
+func (s *Steering) charge(r *relay, uid uint32) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.relayUsers.Allows(uid, maxRelays) {
@@ -100,6 +104,7 @@ func (s *Steering) admit(r *relay, uid uint32) error {
 
 // end is for one that does not run.
 func (s *Steering) end(r *relay) {
+	r.record.Drop()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if uid, admitted := s.relays[r]; admitted {
@@ -121,16 +126,42 @@ func (s *Steering) start(r *relay) {
 		allowRights = refuseRights(r.near)
 	}
 	s.wg.Go(func() {
-		goesOn := r.run() && s.ctx.Err() == nil
+		interrupted := r.resume(s.ctx) != nil || r.run()
 		allowRights()
-		if r.failure != nil {
-			s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", r.failure)
-		}
-		if !goesOn {
+		switch {
+		case s.ctx.Err() != nil:
 			s.end(r)
+			halted <- false
+		case interrupted:
+			halted <- true
+		default:
+			r.closeNear()
+			s.warnLost(s.store(r))
+			halted <- false
+			s.linger(r)
 		}
-		halted <- goesOn
 	})
+}
+
+// linger ends a finished relay once its peer has received everything. If the connection were closed earlier, the
+// kernel would discard the rest when more input arrives, or when the peer is silent for a few minutes.
+func (s *Steering) linger(r *relay) {
+	if r.failure != nil {
+		s.c.Log.Warn("closed a pipe or socket of a migrated process", "op", "steer", "err", r.failure)
+	}
+	unacknowledged := []uint8{unix.BPF_TCP_FIN_WAIT1, unix.BPF_TCP_CLOSING, unix.BPF_TCP_LAST_ACK}
+	_ = unix.Shutdown(r.far, unix.SHUT_WR) // fails if the connection has ended
+	for range retry.Until(s.ctx, time.Millisecond, lookTime) {
+		info, err := unix.GetsockoptTCPInfo(r.far, unix.SOL_TCP, unix.TCP_INFO)
+		if err != nil || !slices.Contains(unacknowledged, info.State) {
+			break
+		}
+		// The program at the other end may not read until it has written. MSG_TRUNC leaves the buffer untouched.
+		if room, err := r.in.room(relayRoom); err == nil {
+			_, _, _ = unix.Recvfrom(r.far, room, unix.MSG_DONTWAIT|unix.MSG_TRUNC)
+		}
+	}
+	s.end(r)
 }
 
 // halt halts the relay whose near end has an inode, if there is one and that is wanted.
@@ -153,7 +184,7 @@ func (s *Steering) halt(inode uint64, wanted bool) *relay {
 
 // run copies until it is interrupted, which it reports, or all is over.
 func (r *relay) run() bool {
-	for r.failure == nil && (!r.in.over || !r.out.over) {
+	for r.near >= 0 && r.failure == nil && (!r.in.over || !r.out.over) {
 		files := r.interest()
 		if _, err := unix.Poll(files, -1); err != nil {
 			continue
@@ -167,7 +198,7 @@ func (r *relay) run() bool {
 		}
 		for r.writeNear() {
 		}
-		if len(r.out.pending) == 0 && files[0].Revents != 0 {
+		if len(r.out.pending()) == 0 && files[0].Revents != 0 {
 			r.readNear()
 		}
 		r.writeFar()
@@ -184,7 +215,7 @@ func (r *relay) interest() []unix.PollFd {
 	} else if !r.in.over {
 		far.Events = unix.POLLIN
 	}
-	if len(r.out.pending) > 0 || r.out.ended && !r.out.over {
+	if len(r.out.pending()) > 0 || r.out.ended && !r.out.over {
 		far.Events |= unix.POLLOUT
 	} else if !r.out.over {
 		near.Events |= unix.POLLIN
@@ -201,20 +232,22 @@ func (r *relay) interest() []unix.PollFd {
 	return []unix.PollFd{near, far, {Fd: int32(r.alarm), Events: unix.POLLIN}}
 }
 
-// settle passes on the end of each direction, either way.
+// settle passes on the end of each direction, either way. It saves that last, because a shutdown can be repeated.
 func (r *relay) settle(near, far int16) {
 	const gone = unix.POLLHUP | unix.POLLERR
+	over := cursor{ended: true, over: true}
 	_, whole := r.next()
 	if !r.in.over && (near&gone != 0 || r.in.ended && !whole) {
-		if r.in = (direction{ended: true, over: true}); r.kind == unix.SOCK_DGRAM { // which has no half
-			r.out = r.in
-		}
 		r.shut(unix.SHUT_WR)
+		if r.kind == unix.SOCK_DGRAM { // which has no half
+			r.out.set(over)
+		}
+		r.in.set(over)
 	}
-	if !r.out.over && (far&(gone|unix.POLLRDHUP) != 0 || r.out.ended && len(r.out.pending) == 0) {
-		r.out = direction{ended: true, over: true}
+	if !r.out.over && (far&(gone|unix.POLLRDHUP) != 0 || r.out.ended && len(r.out.pending()) == 0) {
 		_ = unix.Shutdown(r.far, unix.SHUT_WR)
 		r.shut(unix.SHUT_RD)
+		r.out.set(over)
 	}
 }
 
@@ -222,99 +255,5 @@ func (r *relay) settle(near, far int16) {
 func (r *relay) shut(how int) {
 	if r.kind != 0 && !r.shared {
 		_ = unix.Shutdown(r.near, how)
-	}
-}
-
-// next is what is to be written to the near end, if it is all there.
-func (r *relay) next() (piece []byte, whole bool) {
-	b := r.in.pending
-	if !r.messages() || len(b) < lengthSize {
-		return b, len(b) > 0 && !r.messages()
-	}
-	n := lengthSize + int(binary.BigEndian.Uint32(b))
-	return b[lengthSize:min(n, len(b))], n <= len(b)
-}
-
-// Those that follow make one call, and report whether it has moved something.
-
-func (r *relay) readFar() bool {
-	if r.in.ended {
-		return false
-	}
-	n, _, err := unix.Recvfrom(r.far, r.in.room(chunk), unix.MSG_DONTWAIT)
-	r.in.add(max(n, 0), false)
-	r.in.ended = n <= 0 && !errors.Is(err, unix.EAGAIN)
-	return n > 0
-}
-
-func (r *relay) writeNear() bool {
-	piece, whole := r.next()
-	if !whole {
-		return false
-	}
-	var n int
-	var err error
-	if r.kind == 0 {
-		n, err = unix.Write(r.near, piece)
-	} else {
-		n, err = send(r.near, piece, nil)
-	}
-	switch {
-	case errors.Is(err, unix.EAGAIN):
-	case err != nil:
-		r.in = direction{ended: true}
-	case r.messages() && n == len(piece):
-		r.in.pending = r.in.pending[lengthSize+n:]
-	case r.messages(): // of a pipe
-		r.in.pending = r.in.pending[n:]
-		binary.BigEndian.PutUint32(r.in.pending, uint32(len(piece)-n))
-	default:
-		r.in.pending = r.in.pending[n:]
-	}
-	return err == nil
-}
-
-func (r *relay) readNear() bool {
-	if r.out.ended {
-		return false
-	}
-	var n, flags int
-	var err error
-	switch r.kind {
-	case 0:
-		n, err = r.readPipe()
-	case unix.SOCK_STREAM:
-		n, _, flags, _, err = unix.Recvmsg(r.near, r.out.room(chunk), nil, unix.MSG_DONTWAIT)
-	default:
-		if n, err = usock.NextSize(r.near); err == nil {
-			room := r.out.room(lengthSize + max(n, maxMessage))[lengthSize:]
-			n, _, flags, _, err = unix.Recvmsg(r.near, room, nil, unix.MSG_DONTWAIT)
-		}
-	}
-	switch {
-	case errors.Is(err, unix.EAGAIN):
-		return false
-	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
-		r.failure = errors.New(
-			"a descriptor was sent through the socket, or a long message while two processes were reading it")
-		fallthrough
-	case err != nil, n == 0 && (r.kind == 0 || !r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
-		r.out.ended = true
-		return false
-	case r.kind != 0:
-		r.out.add(n, r.messages())
-	}
-	return true
-}
-
-func (r *relay) writeFar() {
-	if len(r.out.pending) == 0 {
-		return
-	}
-	n, err := unix.SendmsgN(r.far, r.out.pending, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
-	if err == nil {
-		r.out.pending = r.out.pending[n:]
-	} else if !errors.Is(err, unix.EAGAIN) {
-		r.out = direction{ended: true}
 	}
 }

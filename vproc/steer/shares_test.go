@@ -12,7 +12,7 @@ import (
 func TestRelayShares(t *testing.T) {
 	s := New(Config{})
 	testkit.CheckShareSize(t, 1024, func(uid uint32) func() {
-		r := &relay{near: -1, far: -1, mark: -1, alarm: -1, sluice: [2]int{-1, -1}}
+		r := emptyRelay()
 		if s.admit(r, uid) != nil {
 			s.end(r)
 			return nil

@@ -475,9 +475,11 @@ func (x *Substitute) GetPackets() bool {
 // Transit is a stored Departure or Arrival.
 type Transit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`    // of a departure
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`     // of an arrival
-	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"` // the owner is 0 for this node
+	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                        // of a departure
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                         // of an arrival
+	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                     // the owner is 0 for this node
+	Relays        []uint64               `protobuf:"fixed64,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`          // see StoredRelay
+	Substitutes   []uint32               `protobuf:"varint,5,rep,packed,name=substitutes,proto3" json:"substitutes,omitempty"` // the indexes of the files that have one; these are stored after the sockets
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,6 +535,113 @@ func (x *Transit) GetFiles() []*File {
 	return nil
 }
 
+func (x *Transit) GetRelays() []uint64 {
+	if x != nil {
+		return x.Relays
+	}
+	return nil
+}
+
+func (x *Transit) GetSubstitutes() []uint32 {
+	if x != nil {
+		return x.Substitutes
+	}
+	return nil
+}
+
+// StoredRelay is the constant part of a relay. The rest is in its journal.
+type StoredRelay struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // of the journal
+	Id            uint64                 `protobuf:"fixed64,2,opt,name=id,proto3" json:"id,omitempty"`
+	User          uint32                 `protobuf:"varint,3,opt,name=user,proto3" json:"user,omitempty"`       // is charged for it
+	Type          int32                  `protobuf:"varint,4,opt,name=type,proto3" json:"type,omitempty"`       // as in Substitute
+	Inode         uint64                 `protobuf:"varint,5,opt,name=inode,proto3" json:"inode,omitempty"`     // of the near end, if that is the peer of a substitute
+	Shared        bool                   `protobuf:"varint,6,opt,name=shared,proto3" json:"shared,omitempty"`   // other processes have the near end
+	Packets       bool                   `protobuf:"varint,7,opt,name=packets,proto3" json:"packets,omitempty"` // as in Substitute
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredRelay) Reset() {
+	*x = StoredRelay{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredRelay) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredRelay) ProtoMessage() {}
+
+func (x *StoredRelay) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredRelay.ProtoReflect.Descriptor instead.
+func (*StoredRelay) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StoredRelay) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *StoredRelay) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *StoredRelay) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *StoredRelay) GetType() int32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *StoredRelay) GetInode() uint64 {
+	if x != nil {
+		return x.Inode
+	}
+	return 0
+}
+
+func (x *StoredRelay) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+func (x *StoredRelay) GetPackets() bool {
+	if x != nil {
+		return x.Packets
+	}
+	return false
+}
+
 var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
@@ -579,11 +688,21 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\tpeer_name\x18\n" +
 	" \x01(\fR\bpeerName\x12,\n" +
 	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
-	"\apackets\x18\f \x01(\bR\apackets\"T\n" +
+	"\apackets\x18\f \x01(\bR\apackets\"\x8e\x01\n" +
 	"\aTransit\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12%\n" +
-	"\x05files\x18\x03 \x03(\v2\x0f.ssi.steer.FileR\x05filesB\x11Z\x0fssi/vproc/steerb\x06proto3"
+	"\x05files\x18\x03 \x03(\v2\x0f.ssi.steer.FileR\x05files\x12\x16\n" +
+	"\x06relays\x18\x04 \x03(\x06R\x06relays\x12 \n" +
+	"\vsubstitutes\x18\x05 \x03(\rR\vsubstitutes\"\xa7\x01\n" +
+	"\vStoredRelay\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\rR\x04user\x12\x12\n" +
+	"\x04type\x18\x04 \x01(\x05R\x04type\x12\x14\n" +
+	"\x05inode\x18\x05 \x01(\x04R\x05inode\x12\x16\n" +
+	"\x06shared\x18\x06 \x01(\bR\x06shared\x12\x18\n" +
+	"\apackets\x18\a \x01(\bR\apacketsB\x11Z\x0fssi/vproc/steerb\x06proto3"
 
 var (
 	file_vproc_steer_steer_proto_rawDescOnce sync.Once
@@ -597,7 +716,7 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),          // 0: ssi.steer.File
 	(*Named)(nil),         // 1: ssi.steer.Named
@@ -605,17 +724,18 @@ var file_vproc_steer_steer_proto_goTypes = []any{
 	(*Served)(nil),        // 3: ssi.steer.Served
 	(*Substitute)(nil),    // 4: ssi.steer.Substitute
 	(*Transit)(nil),       // 5: ssi.steer.Transit
-	(*socket.State)(nil),  // 6: ssi.socket.State
-	(*socket.Option)(nil), // 7: ssi.socket.Option
+	(*StoredRelay)(nil),   // 6: ssi.steer.StoredRelay
+	(*socket.State)(nil),  // 7: ssi.socket.State
+	(*socket.Option)(nil), // 8: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	6, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	7, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
 	4, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
 	3, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1, // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	7, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	8, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
 	2, // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	7, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	8, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
 	0, // 7: ssi.steer.Transit.files:type_name -> ssi.steer.File
 	8, // [8:8] is the sub-list for method output_type
 	8, // [8:8] is the sub-list for method input_type
@@ -635,7 +755,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -54,9 +54,12 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 		return nil, -1, err
 	}
 	ours, far, err := connectedPair()
-	r, failed := newRelay(near, ours, int(sub.Type), sub.Writes, sub.Reads)
+	r, failed := newRelay(near, ours, int(sub.Type), sub.Writes, sub.Reads, packets)
 	r.file, r.shared, d.relays = inode, !alone, append(d.relays, r)
-	if err = cmp.Or(err, failed, r.markFifo(), d.s.admit(r, d.uid)); err != nil {
+	if err = cmp.Or(err, failed, r.markFifo()); err == nil {
+		err = d.s.admit(r, d.uid)
+	}
+	if err != nil {
 		_ = unix.Close(far)
 		return nil, -1, err
 	}
@@ -143,8 +146,14 @@ func (r *relay) describe(fd int, sub *Substitute) (err error) {
 	for _, piece := range unread {
 		sub.Input = r.frame(sub.Input, piece)
 	}
-	sub.Input, sub.Output = append(sub.Input, r.in.pending...), r.out.pending
-	return err
+	rest := r.in.pending()
+	if r.in.done > 0 {
+		var first []byte
+		first, rest, _ = cutMessage(rest)
+		sub.Input = r.frame(sub.Input, first[r.in.done:])
+	}
+	sub.Input, sub.Output = append(sub.Input, rest...), slices.Clone(r.out.pending())
+	return cmp.Or(err, r.failure)
 }
 
 // frame appends what was read from the near end.
@@ -207,16 +216,19 @@ func roomForMessages(fd int) error {
 // relay makes that of a substitute, which gets the input that it has room for. It takes the near end.
 func (a *Arrival) relay(sub *Substitute, near, far int) error {
 	far, err1 := dup(far)
-	r, err2 := newRelay(near, far, sub.kind(), sub.Reads, sub.Writes || sub.Type != 0)
-	a.relays, r.in.pending, r.out.pending = append(a.relays, r), sub.Input, sub.Output
+	r, err2 := newRelay(near, far, sub.kind(), sub.Reads, sub.Writes || sub.Type != 0, sub.Packets)
+	a.relays = append(a.relays, r)
 	var err error
 	if r.inode, err = sys.Inode(near); err == nil && r.kind == unix.SOCK_SEQPACKET {
 		err = roomForMessages(near)
 	}
-	if err = cmp.Or(err, err1, err2, a.s.admit(r, a.uid)); err != nil {
+	if err = cmp.Or(err, err1, err2); err != nil {
+		return err
+	}
+	if err := cmp.Or(r.in.load(sub.Input), r.out.load(sub.Output), a.s.admit(r, a.uid)); err != nil {
 		return err
 	}
 	for r.writeNear() {
 	}
-	return nil
+	return r.failure
 }
