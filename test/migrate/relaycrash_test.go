@@ -23,7 +23,10 @@ func TestRelaysSurviveRexecd(t *testing.T) {
 				c.KillDaemon(victim, "rexecd")
 				kills++
 				c.Must(1, "kill", "-USR1", pids[0])
-				c.WaitMatch(1, "cat /run/job", fmt.Sprintf("progress %d\n$", kills))
+				c.WaitMatch(1, "cat /run/job", fmt.Sprintf("progress %d\n$|Error", kills))
+				if out := c.Must(1, "cat", "/run/job"); strings.Contains(out, "Error") {
+					t.Fatal(out)
+				}
 			}
 		}
 	}

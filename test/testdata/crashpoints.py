@@ -8,6 +8,7 @@ import collections
 import concurrent.futures
 import ctypes
 import hashlib
+import itertools
 import os
 import random
 import select
@@ -20,6 +21,7 @@ import time
 libc = ctypes.CDLL(None)
 libc.ptrace.argtypes = [ctypes.c_long] * 4
 PORT, BLOCK, REPLY, TIMEOUT = 7301, 20000, 600000, 60
+NAME = "/tmp/worker.socket"
 # The calls that change what outlives the daemon. ptrace requests and socket options count as different calls.
 CALLS = {1: "write", 3: "close", 18: "pwrite", 42: "connect", 46: "sendmsg", 48: "shutdown", 49: "bind",
          50: "listen", 54: "setsockopt", 263: "unlinkat", 275: "splice", 276: "tee", 299: "recvmmsg",
@@ -84,12 +86,14 @@ def killer(node):
 def worker(port, source, sink, unix):
     """Hashes a block from a connection, a line of input and a byte from a new connection, in another thread.
 
-    It also echoes a block from one pipe to another, and on a Unix socket.
+    It also echoes a block from one pipe to another, and on a Unix socket, and counts in a node-local file for a client
+    of its Unix listener.
     """
     conn, listener = socket.create_connection(("10.85.0.1", port)), socket.create_server(("10.85.0.1", 0))
     conn.setsockopt(socket.SOL_SOCKET, 32, 2 * REPLY)  # SO_SNDBUFFORCE
     pool, digest, ballast = concurrent.futures.ThreadPoolExecutor(1), hashlib.md5(), b"x" * 1000000
     signal.signal(signal.SIGUSR1, lambda *_: digest.update(b"signal"))
+    named, log = socket.create_server(NAME, family=socket.AF_UNIX), open("/tmp/worker.log", "ab", 0)
     os.write(1, b"%d\n" % listener.getsockname()[1])
     stream = conn.makefile("rb")
     echoes = [(open(a, "rb", closefd=False), open(b, "wb", closefd=False)) for a, b in ((source, sink), (unix, unix))]
@@ -99,6 +103,9 @@ def worker(port, source, sink, unix):
             writer.flush()
         with listener.accept()[0] as other:
             pool.submit(digest.update, block + os.read(0, 8) + other.recv(1)).result()
+        with named.accept()[0] as other:
+            log.write(other.recv(1))
+            other.send(b"%d" % os.fstat(log.fileno()).st_size)
         signal.raise_signal(signal.SIGUSR1)
         assert ballast.count(b"x") == len(ballast)
         conn.sendall(digest.digest() * (REPLY // 16))
@@ -133,10 +140,17 @@ class Driver:
         self.conn.settimeout(TIMEOUT)
         self.replies, self.port = self.conn.makefile("rb"), int(self.worker.stdout.readline())
         self.digest, self.reply, self.echo, self.node = hashlib.md5(), b"", b"", 1
+        self.counts = itertools.count(1)
 
     def ask(self, node, request):
         print(request, file=self.killers[node], flush=True)
         return self.killers[node].readline().split()
+
+    def count(self):
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(NAME)
+            client.send(b"!")
+            assert read(client.fileno(), 99) == b"%d" % next(self.counts), "wrong size of the served file"
 
     def exchange(self, meanwhile):
         block, line = os.urandom(BLOCK), os.urandom(8)
@@ -152,6 +166,7 @@ class Driver:
         assert self.replies.read(len(self.reply)) == self.reply, "wrong data from the connection"
         with socket.create_connection(("10.85.0.1", self.port), TIMEOUT) as other:
             other.send(b"!")
+            self.count()
             assert select.select([self.worker.stdout], [], [], TIMEOUT)[0], "the worker does not answer"
         self.digest.update(block + line + b"!signal")
         answer = self.worker.stdout.read(100).decode().split()

@@ -62,7 +62,7 @@ type Incoming interface {
 	Signal(data []byte)
 	// Serve serves the link to the caller after the commit, until the link ends. awaitSignals must block until there
 	// can be no more calls of Signal.
-	// relayed means that this rexecd serves some of its named Unix sockets or regular files.
+	// relayed means that this rexecd serves a named Unix datagram socket for it.
 	Serve(relayed bool, awaitSignals func())
 	// Discard cleans up after a failed migration, and waits until the PID is free.
 	Discard()

@@ -122,7 +122,7 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	}
 	r, err := image.Prepare(t.engine.ctx, pid, in, t)
 	missing, is := errors.AsType[*image.Missing](err)
-	if t.relayed = is || in.Process.NeedsKeeper(steer.SurvivesCrash); !is {
+	if t.relayed = in.Process.NeedsKeeper(steer.SurvivesCrash); !is {
 		return r, err
 	}
 	// the next operation reports any error

@@ -6,6 +6,9 @@
 // mappings or mode changes. If the socket closes or is silent for answerTime outside a network outage, all operations
 // fail with EIO. File.Cached describes the differences for perf(1) files.
 //
+// With a Conn, either side continues after a crash. If the server crashes while it executes a request that cannot be
+// repeated, such as an append, that request fails with EIO.
+//
 // The only goroutines are those of File.Run. File.mu is held from a request until its reply.
 //
 // The process that serves a File must never open or stat it. If killed during that call, the process would wait for

@@ -40,6 +40,7 @@ type File struct {
 
 	fs      *fuse.Conn
 	started atomic.Bool
+	adopted bool
 
 	mu   sync.Mutex
 	conn net.Conn
@@ -57,6 +58,16 @@ func New(conn net.Conn, stream bool) (f *File, dir *os.File, err error) {
 	return f, dir, nil
 }
 
+// Adopt takes over the File of a daemon that has crashed, and takes device. The caller must set Mount and call Run.
+func Adopt(conn *Conn, stream bool, device *os.File, terms fuse.Terms) (f *File, err error) {
+	f = &File{conn: conn, Stream: stream, adopted: true}
+	f.fs, err = fuse.Adopt(device, terms)
+	return f, err
+}
+
+// Device returns the arguments for Adopt. The file belongs to f.
+func (f *File) Device() (*os.File, fuse.Terms) { return f.fs.File(), f.fs.Terms() }
+
 // MountOf is the number of the mount of a descriptor of a process; the file system is not asked.
 func MountOf(pid, fd int) string {
 	info, _ := proc.File(pid, fmt.Sprint("fdinfo/", fd)) // else it is of none
@@ -71,6 +82,16 @@ func (f *File) Start() { f.started.Store(true) }
 
 // Run answers the kernel until nobody has it or its directory open, or ctx ends, and closes the socket.
 func (f *File) Run(ctx context.Context) error {
+	if f.adopted {
+		// The last request is completed first, because the kernel does not resend it if its caller was killed.
+		var q question
+		if b := f.conn.(*Conn).written(); len(b) >= questionSize && wire.Decode(b[:questionSize], &q) {
+			_, _ = f.exchange(q, b[questionSize:], func() bool { return ctx.Err() == nil })
+		}
+		if err := f.fs.Resend(); err != nil {
+			return errors.Join(err, f.fs.Close(), f.conn.Close())
+		}
+	}
 	return errors.Join(f.fs.ServeUntil(ctx, f.handle), f.conn.Close())
 }
 
@@ -156,8 +177,16 @@ func (f *File) stat(r *fuse.Request) {
 func (f *File) ask(r *fuse.Request, q question, input []byte) ([]byte, unix.Errno) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if c, journaled := f.conn.(*Conn); journaled {
+		c.begin(requestID{r.Unique, q.Op})
+	}
+	return f.exchange(q, input, r.CallerWaits)
+}
+
+// exchange sends a request and reads the reply. waits reports whether that is still wanted.
+func (f *File) exchange(q question, input []byte, waits func() bool) ([]byte, unix.Errno) {
 	conn := extendingConn{f.conn, func() bool {
-		return f.OutageWithin != nil && f.OutageWithin(answerTime) && r.CallerWaits()
+		return f.OutageWithin != nil && f.OutageWithin(answerTime) && waits()
 	}}
 	_ = conn.SetDeadline(time.Now().Add(answerTime))
 	limit := maxData

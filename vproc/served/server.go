@@ -49,10 +49,11 @@ type attributes struct {
 	Mode, Nlink, User, Group uint32
 }
 
-// Serve answers questions about an open file until the socket ends.
+// Serve answers questions about an open file until the socket ends. A Conn continues its interrupted exchange.
 func Serve(fd int, conn io.ReadWriter) {
 	var head [questionSize]byte
-	for data := []byte(nil); ; {
+	journaled, _ := conn.(*Conn)
+	for data := []byte(nil); ; journaled.begin(requestID{}) {
 		var q question
 		if !readHead(conn, head[:], maxData, &q) {
 			return
@@ -62,15 +63,39 @@ func Serve(fd int, conn io.ReadWriter) {
 				return
 			}
 		}
-		result, err := q.carryOut(fd, data)
-		b := wire.Append(nil, answer{uint32(sys.Errno(err)), uint32(len(result))})
-		if q.Op != opWrite {
-			b = append(b, result...)
+		b := journaled.written()
+		if len(b) == 0 {
+			b = q.reply(fd, data, journaled.markExecuted())
 		}
 		if _, err := conn.Write(b); err != nil {
 			return
 		}
 	}
+}
+
+// reply executes a request and returns the encoded answer. again means that a server crashed while executing it.
+func (q question) reply(fd int, data []byte, again bool) []byte {
+	if again && !q.repeatable(fd) {
+		return wire.Append(nil, answer{Errno: uint32(unix.EIO)})
+	}
+	result, err := q.carryOut(fd, data)
+	b := wire.Append(nil, answer{uint32(sys.Errno(err)), uint32(len(result))})
+	if q.Op != opWrite {
+		b = append(b, result...)
+	}
+	return b
+}
+
+// repeatable reports whether executing a request twice has the same result as executing it once.
+func (q question) repeatable(fd int) bool {
+	switch q.Op {
+	case opRead:
+		return q.Offset >= 0
+	case opWrite:
+		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+		return q.Offset >= 0 && err == nil && flags&unix.O_APPEND == 0
+	}
+	return q.Op != opSync // fsync(2) reports an error only once
 }
 
 // carryOut returns what was read, written or found.

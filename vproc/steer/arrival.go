@@ -66,14 +66,16 @@ func (a *Arrival) Reopen(description []byte) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	switch err := a.relay(f.Substitute, near, in.fd); {
+	switch err = a.relay(f.Substitute, near, in.fd); {
 	case err != nil:
 		_ = unix.Close(theirs)
-		return -1, err
 	case f.Served != nil:
-		return a.reopenFile(f.Served, theirs)
+		theirs, err = a.reopenFile(f.Served, theirs)
 	case f.Named != nil:
-		return a.reopenNamed(f.Named, theirs)
+		theirs, err = a.reopenNamed(f.Named, theirs)
+	}
+	if err != nil {
+		return -1, err
 	}
 	in.substitute = theirs
 	return dup(theirs)

@@ -153,7 +153,7 @@ func (f *forwarder) proxyOf(sender string) (int, error) {
 		f.proxies = append(slices.Delete(f.proxies, i, i+1), p)
 		return p.fd, nil
 	}
-	fd, address, err := f.dial()
+	fd, err := f.socket()
 	if err != nil {
 		return -1, err
 	}
@@ -162,7 +162,7 @@ func (f *forwarder) proxyOf(sender string) (int, error) {
 		unix.Bind(fd, &unix.SockaddrUnix{Name: alias}) != nil {
 		_ = unix.Bind(fd, &unix.SockaddrUnix{}) // the kernel chooses one
 	}
-	if err := cmp.Or(roomForMessages(fd), unix.Connect(fd, address)); err != nil {
+	if err := cmp.Or(roomForMessages(fd), unix.Connect(fd, f.address())); err != nil {
 		_ = unix.Close(fd)
 		return -1, err
 	}

@@ -7,14 +7,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/fuse"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/served"
 )
 
@@ -23,7 +24,7 @@ import (
 // guestFile is such a file on the node of its process.
 type guestFile struct {
 	*served.File
-	conn *net.UnixConn
+	conn *served.Conn
 	key  string
 }
 
@@ -54,19 +55,22 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	if err = cmp.Or(err, failed, unix.Fstat(file, &st)); err == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		err = errors.New("not a regular file")
 	}
-	var ours net.Conn
-	var theirs *os.File
+	var channel [2]int
 	if err == nil {
-		ours, theirs, err = sys.SocketPair(unix.SOCK_STREAM, "a file")
+		channel, err = unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	}
 	if err != nil {
 		_ = unix.Close(file)
 		return nil, err
 	}
-	defer func() { _ = theirs.Close() }()
+	defer func() { _ = unix.Close(channel[1]) }()
 	description := &Served{Key: rand.Text(), Stream: stream, Cached: d.Cache && !stream}
-	d.s.serve(description.Key, file, user, ours)
-	return d.take(int(theirs.Fd()), true, false, &File{Served: description})
+	e, err := d.s.newEnd(&StoredEnd{Owner: true, Served: description, User: user.UID, Group: user.GID,
+		Groups: user.Groups})
+	if err = cmp.Or(err, e.store(channel[0], file), d.s.serve(e, channel[0], file)); err != nil {
+		return nil, err
+	}
+	return d.take(channel[1], true, false, &File{Served: description})
 }
 
 // userOf is the effective user and group of a process, and its other groups.
@@ -81,8 +85,15 @@ func userOf(pid int) (user sys.Credentials, err error) {
 	return user, cmp.Or(err, err1, err2)
 }
 
-// serve serves a file until the socket ends, and takes both. It writes as the user, for whom there may be a quota.
-func (s *Steering) serve(key string, file int, user sys.Credentials, conn net.Conn) {
+// serve serves a file until the channel ends, and takes all its arguments. It writes as the user, for whom there may
+// be a quota.
+func (s *Steering) serve(e *channelEnd, channel, file int) error {
+	conn, err := served.NewConn(channel, e.journal)
+	if _ = unix.Close(channel); err != nil {
+		e.drop()
+		return errors.Join(err, unix.Close(file))
+	}
+	key, user := e.stored.Served.Key, e.stored.credentials()
 	s.mu.Lock()
 	s.files[key] = file
 	s.mu.Unlock()
@@ -90,17 +101,20 @@ func (s *Steering) serve(key string, file int, user sys.Credentials, conn net.Co
 		if err := sys.As(user, func() error { served.Serve(file, conn); return nil }); err != nil {
 			s.c.Log.Warn("cannot serve a file of a migrated process", "op", "steer", "err", err)
 		}
+		e.drop()
+		conn.Free()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.files, key)
-		_, _ = conn.Close(), unix.Close(file)
+		_ = unix.Close(file)
 	})
+	return nil
 }
 
 // reopenFile takes the substitute of a relay, and returns a directory in which the file is; at home the file itself.
 func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
-	s, near := a.s, os.NewFile(uintptr(substitute), "a file")
-	defer func() { _ = near.Close() }()
+	s := a.s
+	defer func() { _ = unix.Close(substitute) }()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if file, home := s.files[description.Key]; home {
@@ -109,27 +123,74 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		}
 		return dup(file)
 	}
-	conn, err := net.FileConn(near)
+	e, failed := s.newEnd(&StoredEnd{Relay: newest(a.relays), Served: description})
+	conn, err := served.NewConn(substitute, e.journal)
 	if err != nil {
-		return -1, err
+		e.drop()
+		return -1, cmp.Or(failed, err)
 	}
 	f, dir, err := served.New(conn, description.Stream)
 	if err != nil {
-		return -1, errors.Join(err, conn.Close())
+		e.drop()
+		conn.Free()
+		return -1, err
 	}
 	defer func() { _ = dir.Close() }()
-	f.Cached, f.OutageWithin = description.Cached, s.c.OutageWithin
-	g := &guestFile{f, conn.(*net.UnixConn), description.Key}
-	s.guestFiles[f.Mount], a.files = g, append(a.files, f)
+	device, terms := f.Device()
+	e.stored.Mount, e.stored.Terms, a.files = f.Mount, wire.Append(nil, terms), append(a.files, f)
+	err = sys.Control(device, func(fd int) error { return e.store(substitute, fd) })
+	if s.runFile(e, f, conn); err != nil {
+		return -1, err
+	}
+	return dup(int(dir.Fd()))
+}
+
+// resumeFile takes over a file that reopenFile has stored.
+func (s *Steering) resumeFile(e *recoveredEnd) error {
+	channel, device := e.fds[0], e.fds[1]
+	var terms fuse.Terms
+	if unmounted := sys.Events(device, 0) != 0; unmounted || !wire.Decode(e.stored.Terms, &terms) {
+		e.discard()
+		return nil
+	}
+	conn, err := served.NewConn(channel, e.journal)
+	if err != nil {
+		e.discard()
+		return err
+	}
+	_, _ = unix.Close(channel), unix.SetNonblock(device, false) // which keeps it out of Go's poller
+	f, err := served.Adopt(conn, e.stored.Served.Stream, os.NewFile(uintptr(device), "/dev/fuse"), terms)
+	if err != nil {
+		e.drop()
+		conn.Free()
+		return err
+	}
+	if f.Mount = e.stored.Mount; e.arrival != nil {
+		e.arrival.files = append(e.arrival.files, f)
+	} else {
+		f.Start()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.runFile(e.channelEnd, f, conn)
+	return nil
+}
+
+// runFile answers the kernel until the file is closed, and takes its arguments. The lock is held.
+func (s *Steering) runFile(e *channelEnd, f *served.File, conn *served.Conn) {
+	f.Cached, f.OutageWithin = e.stored.Served.Cached, s.c.OutageWithin
+	g := &guestFile{f, conn, e.stored.Served.Key}
+	s.guestFiles[f.Mount] = g
 	s.wg.Go(func() {
 		if err := f.Run(s.ctx); err != nil {
 			s.c.Log.Debug("a file of another node", "op", "steer", "err", err)
 		}
+		e.drop()
+		conn.Free()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.guestFiles[f.Mount] == g { // else a new mount has its number
 			delete(s.guestFiles, f.Mount)
 		}
 	})
-	return dup(int(dir.Fd()))
 }

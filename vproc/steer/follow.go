@@ -45,7 +45,13 @@ func (s *Steering) follow(f *forwarder) {
 	if f.nameless = -1; fd < 0 {
 		return
 	}
-	defer func() { _ = unix.Close(fd) }()
+	defer func() {
+		s.warnLost(f.save())
+		_ = unix.Close(fd)
+	}()
+	if f.findHidden(fd) {
+		return
+	}
 	ctx, cancel := context.WithTimeout(s.ctx, adoptTime)
 	defer cancel()
 	err := special.Adopt(ctx, special.Adoption{File: special.File(f.Follows.File), Name: f.Name, PID: os.Getpid(),
@@ -71,11 +77,24 @@ func (s *Steering) follow(f *forwarder) {
 	}
 }
 
+// findHidden reports whether a daemon that crashed in follow had hidden the substitute, and completes that.
+func (f *forwarder) findHidden(fd int) bool {
+	file, err := usock.FileOf(fd)
+	var fs unix.Statfs_t
+	if err != nil || unix.Fstatfs(file, &fs) != nil || fs.Type != unix.TMPFS_MAGIC {
+		_ = unix.Close(file)
+		return false
+	}
+	f.file, _ = file, unix.Listen(fd, int(f.Backlog)) // after a failure, the first connection ends the forwarder
+	return true
+}
+
 // leaveHome has the clients of this node ask the others for a listener, which is shut down after drainTime.
 func (s *Steering) leaveHome(l *left) {
 	if l.file == "" || l.draining != nil {
 		return
 	}
+	l.followed.Store(true)
 	s.mu.Lock()
 	s.draining[l] = true
 	s.mu.Unlock()

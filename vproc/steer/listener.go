@@ -1,8 +1,10 @@
 package steer
 
 import (
+	"cmp"
 	"errors"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,33 +27,107 @@ const (
 // backlogTime is how often a forwarder tries whether there is room in a backlog.
 const backlogTime = 5 * time.Millisecond
 
+// handshake is the mapped journal of a listener's channelEnd. For each connection, either end sends one message and
+// receives one. StoredEnd.Message is stored after reset, so the journal tells the next daemon what remains to be done.
+type handshake struct {
+	*handshakeState
+	mem []byte
+}
+
+type handshakeState struct {
+	sent, received    sys.Mmsg    // Len is -1 before the call
+	heard             [1]byte     // the start of the last message that was received
+	started, followed atomic.Bool // only on the node of the real listener
+}
+
+func (h *handshake) open(journal int) (err error) {
+	if err = unix.Ftruncate(journal, headerSize); err != nil {
+		return err
+	}
+	if h.mem, err = mapShared(journal, 0, headerSize); err == nil {
+		h.handshakeState = sys.Overlay[handshakeState](h.mem)
+	}
+	return err
+}
+
+func (h *handshake) reset() { h.sent.Len, h.received.Len = -1, -1 }
+
+// sendOnce sends a message, unless one was sent after reset. It fails only if the channel has ended.
+func (h *handshake) sendOnce(channel int, message []byte) error {
+	if h.sent.Len >= 0 {
+		return nil
+	}
+	return h.sent.Send(channel, message, nil, nil, unix.MSG_NOSIGNAL)
+}
+
 // left is a real listener that its process has left.
 type left struct {
+	*channelEnd
+	handshake
 	listener, channel int
-	uid               uint32      // of its process; is charged for its connections
+	queue             [2]int      // a socket pair that holds each connection until the forwarder has answered
 	file              string      // on CFS, if it may follow
 	draining          *time.Timer // nil: this node is the home of that
 }
 
-// passConnections serves it until the channel ends, or it is shut down and has no connections.
+func (l *left) save() error { return l.store(l.channel, l.listener, l.queue[0], l.queue[1]) }
+
+func (l *left) close() {
+	l.drop()
+	unmap(&l.mem)
+	usock.CloseAll([]int{l.listener, l.channel, l.queue[0], l.queue[1]})
+}
+
+// keepListener takes a real listener and the end of its channel, whose relay is the newest one.
+func (d *Departure) keepListener(named *Named, listener, channel int) error {
+	e, err := d.s.newEnd(&StoredEnd{Relay: newest(d.relays), Owner: true, Named: named, User: d.uid})
+	l := &left{channelEnd: e, listener: listener, channel: channel, queue: [2]int{-1, -1},
+		file: named.Follows.GetFile()}
+	d.keep(l)
+	if err = cmp.Or(err, l.handshake.open(e.journal)); err != nil {
+		return err
+	}
+	queue, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	l.queue = queue
+	return l.save()
+}
+
+// keep has End serve or close a listener.
+func (d *Departure) keep(l *left) {
+	d.kept = append(d.kept, func(left bool) {
+		if left {
+			d.s.passConnections(l)
+		} else {
+			l.close()
+		}
+	})
+}
+
+// passConnections serves it until the channel ends, or it is shut down and has no connections. It then closes it.
 func (s *Steering) passConnections(l *left) {
+	defer l.close()
 	defer s.forgetLeft(l)
+	if l.started.Store(true); l.followed.Load() || l.heard[0] == hasFollowed {
+		s.leaveHome(l)
+	}
 	_ = unix.SetNonblock(l.listener, true) // it is a socket
 	for {
-		files := []unix.PollFd{{Fd: int32(l.listener), Events: unix.POLLIN | unix.POLLRDHUP},
-			{Fd: int32(l.channel), Events: unix.POLLIN}}
-		if _, _ = unix.Poll(files, -1); files[1].Revents != 0 && s.hear(l) != hasFollowed {
-			return
-		}
-		conn, _, err := unix.Accept4(l.listener, unix.SOCK_CLOEXEC)
-		if err != nil && files[0].Revents&unix.POLLRDHUP != 0 {
-			return
-		}
-		if err == nil {
-			if err = s.passConnection(conn, l); err != nil {
-				_ = unix.Shutdown(conn, unix.SHUT_RDWR) // which ends its relay
+		m, _, err := usock.Receive(l.queue[0], make([]byte, 1), unix.MSG_PEEK)
+		if len(m.Files) > 0 {
+			if err = s.passConnection(m.Files[0], l); err != nil {
+				_ = unix.Shutdown(m.Files[0], unix.SHUT_RDWR) // which ends its relay
 			}
-			_ = unix.Close(conn)
+			_, _ = unix.Read(l.queue[0], make([]byte, 1))
+			usock.CloseAll(m.Files)
+		} else if errors.Is(err, unix.EAGAIN) {
+			if err = s.accept(l); errors.Is(err, io.EOF) {
+				return
+			}
+		} else if s.ctx.Err() != nil {
+			return
 		}
 		if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, io.EOF) {
 			s.c.Log.Warn("cannot forward a connection to a migrated process", "op", "steer", "err", err)
@@ -60,22 +136,51 @@ func (s *Steering) passConnections(l *left) {
 	}
 }
 
+// accept waits for a connection and puts it in the queue. It returns io.EOF if there will be no more.
+func (s *Steering) accept(l *left) error {
+	files := []unix.PollFd{{Fd: int32(l.listener), Events: unix.POLLIN | unix.POLLRDHUP},
+		{Fd: int32(l.channel), Events: unix.POLLIN},
+		{Fd: int32(l.queue[0]), Events: unix.POLLIN}} // a deputy of the previous daemon may still add one
+	if _, _ = unix.Poll(files, -1); files[1].Revents != 0 && s.hear(l) != hasFollowed {
+		return io.EOF
+	}
+	err := sys.AcceptInto(l.listener, l.queue[1])
+	if err != nil && files[0].Revents&unix.POLLRDHUP != 0 {
+		return io.EOF
+	}
+	return err
+}
+
+// passConnection passes on the first connection of the queue, or continues where the previous daemon stopped.
 func (s *Steering) passConnection(conn int, l *left) error {
-	var description []byte
-	err := socket.ErrBusy
+	inode, err := sys.Inode(conn)
+	if err != nil {
+		return err
+	}
+	if inode == l.stored.Connection {
+		s.expectClaim(l.stored.Message)
+	} else {
+		err = socket.ErrBusy
+	}
 	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {
-		d := &Departure{s: s, pidfd: -1, uid: l.uid}
-		description, err = d.take(conn, true, false, &File{})
+		d := &Departure{s: s, pid: -1, pidfd: -1, uid: l.stored.User}
+		if l.stored.Message, err = d.take(conn, true, false, &File{}); err == nil {
+			err = d.store(&Transit{Pid: -1, Connection: inode})
+		}
+		if err == nil {
+			l.reset()
+			l.stored.Connection = inode
+			s.warnLost(l.save())
+		}
 		d.End(err == nil)
 	}
 	if err != nil {
 		return err
-	}
-	if _, err := unix.SendmsgN(l.channel, description, nil, nil, unix.MSG_NOSIGNAL); err != nil {
+	} else if l.sendOnce(l.channel, l.stored.Message) != nil {
 		return io.EOF
 	}
-	answer := s.hear(l)
-	if answer == hasFollowed {
+	answer := l.heard[0]
+	for again := l.received.Len <= 0; again || answer == hasFollowed; again = false {
 		answer = s.hear(l)
 	}
 	if answer != connected { // the other node has said why
@@ -84,17 +189,36 @@ func (s *Steering) passConnection(conn int, l *left) error {
 	return nil
 }
 
+// expectClaim keeps the recovered route of a described connection, which no node may have reopened yet.
+func (s *Steering) expectClaim(description []byte) {
+	var f File
+	if proto.Unmarshal(description, &f) != nil || f.Socket == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r := s.routes[flowOf(f.Socket)]; r != nil && r.node == unknownHost {
+		r.node, r.since = 0, time.Now()
+	}
+}
+
 // hear waits for a byte of the channel; at its end that is unconnected.
 func (s *Steering) hear(l *left) byte {
-	var b [1]byte
-	if _, _ = sys.Read(l.channel, b[:]); b[0] == hasFollowed {
+	err := error(unix.EINTR)
+	for errors.Is(err, unix.EINTR) {
+		err = l.received.Receive(l.channel, l.heard[:], nil, nil, 0)
+	}
+	if err != nil || l.received.Len == 0 {
+		return unconnected
+	} else if l.heard[0] == hasFollowed {
 		s.leaveHome(l)
 	}
-	return b[0]
+	return l.heard[0]
 }
 
 // forwardConnection gives the substitute the next one. That stays in the channel as long as there is no room for it.
 func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
+	s.answer(f) // for the previous daemon
 	n, _, err := unix.Recvfrom(f.channel, room, unix.MSG_PEEK|unix.MSG_DONTWAIT)
 	if err != nil || n == 0 {
 		return f.await(lookTime, unix.POLLIN)
@@ -103,54 +227,77 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 	if proto.Unmarshal(room[:n], &file) != nil || file.Socket == nil || file.Substitute == nil {
 		return end
 	}
-	near, err := f.connect(file.Substitute)
-	switch {
+	a := s.Arrive(f.uid)
+	switch err = f.connect(file.Substitute); {
 	case errors.Is(err, unix.EAGAIN):
 		return f.await(backlogTime, 0)
 	case errors.Is(err, unix.ECONNREFUSED):
 		return end
 	case err == nil:
-		a := s.Arrive(f.uid)
-		err = a.adopt(&file, near)
-		a.End(err == nil)
+		f.stored.Connection, err = a.adopt(&file, f.client)
 	}
-	answer := []byte{connected}
-	if err != nil {
-		answer[0] = unconnected
+	if f.stored.Message = []byte{connected}; err != nil {
+		f.stored.Message[0] = unconnected
 		s.c.Log.Warn("cannot forward a connection to a migrated process", "op", "steer", "err", err)
 	}
-	_, _, _ = unix.Recvfrom(f.channel, room, unix.MSG_DONTWAIT)
-	_ = unix.Sendto(f.channel, answer, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, nil) // else it has ended
+	_, f.client = unix.Close(f.client), -1
+	f.reset()
+	s.warnLost(f.save())
+	a.End(err == nil)
+	s.answer(f)
 	return f.await(lookTime, unix.POLLIN)
 }
 
-// connect connects to the substitute as the peer of a connection has.
-func (f *forwarder) connect(of *Substitute) (int, error) {
-	fd, address, err := f.dial()
-	if err != nil {
-		return -1, err
+// answer removes the last connection from the channel and sends its answer, as far as that has not been done.
+func (s *Steering) answer(f *forwarder) {
+	if f.stored.Message == nil {
+		return
 	}
-	if !usock.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
-		name(fd, of.PeerName)
+	if f.received.Len < 0 {
+		_ = f.received.Receive(f.channel, f.heard[:], nil, nil, unix.MSG_DONTWAIT) // it has been peeked at
 	}
-	if err := sys.As(sys.Credentials{UID: of.User, GID: of.Group}, func() error {
+	_ = f.sendOnce(f.channel, f.stored.Message) // await notices the end
+	f.stored.Message = nil
+	s.warnLost(f.save())
+}
+
+// connect connects f.client to the substitute as the peer of a connection has. The socket is stored first, so the
+// process never gets a connection that a crash could close.
+func (f *forwarder) connect(of *Substitute) (err error) {
+	if f.client < 0 {
+		if f.client, err = f.socket(); err != nil {
+			return err
+		}
+		if !usock.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
+			name(f.client, of.PeerName)
+		}
+		if err := f.save(); err != nil {
+			return err
+		}
+	} else if _, err := unix.Getpeername(f.client); err == nil {
+		return nil
+	}
+	return sys.As(sys.Credentials{UID: of.User, GID: of.Group}, func() error {
 		if f.followed { // its file has let the peer in, by groups that are not known here
 			_ = unix.Setfsuid(0) // which tells of no error
 		}
-		return unix.Connect(fd, address)
-	}); err != nil {
-		_ = unix.Close(fd)
-		return -1, err
-	}
-	return fd, nil
+		return unix.Connect(f.client, f.address())
+	})
 }
 
-// adopt makes the relay of a connection, and takes its near end.
-func (a *Arrival) adopt(f *File, near int) error {
+// adopt makes the relay of a connection, and stores the arrival. It returns the inode of client.
+func (a *Arrival) adopt(f *File, client int) (uint64, error) {
 	in, err := a.reopenSocket(f)
 	if err != nil {
-		_ = unix.Close(near)
-		return err
+		return 0, err
 	}
-	return a.relay(f.Substitute, near, in.fd)
+	near, err := dup(client)
+	if err == nil {
+		err = a.relay(f.Substitute, near, in.fd)
+	}
+	if err != nil {
+		return 0, err
+	}
+	inode := a.relays[0].inode
+	return inode, a.store(&Transit{Connection: inode})
 }

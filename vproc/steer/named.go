@@ -27,6 +27,9 @@ const lookTime = 100 * time.Millisecond
 // forwarder is the end of a channel on the node of the process. While it is halted its fields say all.
 type forwarder struct {
 	*Named
+	*channelEnd
+	handshake
+	client   int    // the near end of the connection that is being passed on, or -1
 	uid      uint32 // of its process; is charged for its connections
 	inode    uint64 // of the substitute
 	channel  int
@@ -41,11 +44,22 @@ type forwarder struct {
 	halted chan bool // as in relay
 }
 
+// save stores the forwarder of a listener. That of a datagram socket ends with the daemon.
+func (f *forwarder) save() error {
+	if f.Type == unix.SOCK_DGRAM {
+		return nil
+	}
+	f.stored.Inode, f.stored.Followed = f.inode, f.followed
+	return f.store(f.channel, f.file, f.beside, f.watch, f.nameless, f.client)
+}
+
 func (f *forwarder) close() {
+	f.drop()
+	unmap(&f.mem)
 	for _, p := range f.proxies {
 		_ = unix.Close(p.fd)
 	}
-	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm, f.nameless})
+	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm, f.nameless, f.client})
 }
 
 // TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
@@ -98,33 +112,38 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	}
 	defer func() { _ = unix.Close(channel[1]) }()
 	kept, err := dup(fd)
+	var description []byte
+	if err = cmp.Or(err, roomForMessages(channel[0]), roomForMessages(channel[1])); err == nil {
+		description, err = d.take(channel[1], true, false, &File{Named: named})
+	}
+	if err != nil {
+		usock.CloseAll([]int{kept, channel[0]})
+		return nil, err
+	} else if named.Type != unix.SOCK_DGRAM {
+		return description, d.keepListener(named, kept, channel[0])
+	}
 	s := d.s
 	d.kept = append(d.kept, func(left bool) {
 		defer usock.CloseAll([]int{kept, channel[0]})
-		if left {
-			s.serveNamed(named, kept, channel[0], user)
+		if !left {
+			return
+		}
+		if err := s.serveDatagrams(kept, channel[0], user); err != nil {
+			s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
 		}
 	})
-	if err = cmp.Or(err, roomForMessages(channel[0]), roomForMessages(channel[1])); err != nil {
-		return nil, err
-	}
-	return d.take(channel[1], true, false, &File{Named: named})
-}
-
-// serveNamed serves the real socket until the channel ends.
-func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credentials) {
-	if named.Type != unix.SOCK_DGRAM {
-		s.passConnections(&left{listener: kept, channel: channel, uid: user.UID, file: named.Follows.GetFile()})
-	} else if err := s.serveDatagrams(kept, channel, user); err != nil {
-		s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
-	}
+	return description, nil
 }
 
 // reopenNamed takes the substitute of a channel, and returns that of the socket.
 func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1,
-		uid: a.uid}
+		client: -1, uid: a.uid}
 	a.forwarders, fd = append(a.forwarders, f), -1
+	f.channelEnd, err = a.s.newEnd(&StoredEnd{Relay: newest(a.relays), Named: named, User: a.uid})
+	if err = cmp.Or(err, f.handshake.open(f.journal)); err != nil {
+		return -1, err
+	}
 	open := func() (err error) {
 		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {
 			fd, err = unix.Socket(unix.AF_UNIX, int(named.Type)|unix.SOCK_CLOEXEC, 0)
@@ -137,7 +156,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 		err = open()
 	}
 	if err == nil {
-		err = f.prepare(fd)
+		err = cmp.Or(f.prepare(fd), f.save())
 	}
 	if err != nil {
 		_ = unix.Close(fd)
@@ -175,14 +194,20 @@ func (f *forwarder) hide(fd int) (err error) {
 	return err
 }
 
-// dial makes a socket beside the substitute, which it can connect to the address.
-func (f *forwarder) dial() (fd int, address unix.Sockaddr, err error) {
-	name := string(f.Name)
-	if f.file >= 0 {
-		name = fmt.Sprint("/proc/self/fd/", f.file)
+// socket makes one beside the substitute, which can connect to address.
+func (f *forwarder) socket() (int, error) {
+	fd, err := usock.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return -1, err
 	}
-	fd, err = usock.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
-	return fd, &unix.SockaddrUnix{Name: name}, err
+	return fd, nil
+}
+
+func (f *forwarder) address() unix.Sockaddr {
+	if f.file >= 0 {
+		return &unix.SockaddrUnix{Name: fmt.Sprint("/proc/self/fd/", f.file)}
+	}
+	return &unix.SockaddrUnix{Name: string(f.Name)}
 }
 
 // What a forwarder is to do next.

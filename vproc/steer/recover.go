@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,26 +26,48 @@ import (
 // SurvivesCrash reports whether the file that Departure.Take has described survives a crash of its host's daemon.
 func SurvivesCrash(description []byte) bool {
 	var f File
-	return proto.Unmarshal(description, &f) == nil && f.Served == nil && f.Named == nil
+	return proto.Unmarshal(description, &f) == nil && f.Named.GetType() != unix.SOCK_DGRAM
+}
+
+// recovery is what Recover has found.
+type recovery struct {
+	Interrupted
+	relays      recoveredRelays
+	leaving     map[uint64]*Departure        // by the IDs of their relays
+	arriving    map[uint64]*Arrival          // likewise
+	connections map[uint64]func(commit bool) // the End methods by Transit.Connection
 }
 
 // Recover takes over the sockets and relays of an earlier Steering, and keeps later ones for the next. It is called
 // once, before ReportLostGuests.
 func (s *Steering) Recover(keep *keeper.Client) (Interrupted, error) {
-	found := Interrupted{map[int]*Departure{}, map[string]*Arrival{}}
-	relays := recoveredRelays{}
-	defer s.restart(relays)
+	found := &recovery{Interrupted{map[int]*Departure{}, map[string]*Arrival{}}, recoveredRelays{},
+		map[uint64]*Departure{}, map[uint64]*Arrival{}, map[uint64]func(bool){}}
+	err := s.recoverTables(keep, found)
+	ends, failed := s.recoverEnds(keep, found)
+	for inode, end := range found.connections {
+		end(slices.ContainsFunc(ends, func(e *recoveredEnd) bool { return e.stored.Connection == inode }))
+	}
+	s.restart(found.relays)
+	for _, e := range ends {
+		s.warnLost(s.resumeEnd(e))
+	}
+	return found.Interrupted, errors.Join(err, failed)
+}
+
+// recoverTables takes over the sockets, relays and migrations, and starts no relay.
+func (s *Steering) recoverTables(keep *keeper.Client, found *recovery) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs [5]error
-	errs[0] = errors.Join(s.recoverSockets(keep), s.recoverRelays(keep, relays))
+	errs[0] = errors.Join(s.recoverSockets(keep), s.recoverRelays(keep, found.relays))
 	s.guards, errs[1] = keep.Records("guard-sockets", s.recoverGuard)
 	s.transits, errs[2] = keep.Records("migrating-sockets", func(r *keeper.Record, data []byte, files []*os.File) {
-		s.warnLost(s.recoverTransit(found, relays, r, data, files))
+		s.warnLost(s.recoverTransit(found, r, data, files))
 	})
 	s.replaceRestored()
 	errs[3], errs[4] = s.revive(found.Departures), s.awaitHosts()
-	return found, errors.Join(errs[:]...)
+	return errors.Join(errs[:]...)
 }
 
 // recoverSockets takes over the namespaces and placeholders. The lock is held.

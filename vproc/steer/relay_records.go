@@ -104,6 +104,9 @@ func idsOf(relays []*relay) (ids []uint64) {
 	return ids
 }
 
+// newest returns the ID of the last relay.
+func newest(relays []*relay) uint64 { return relays[len(relays)-1].id }
+
 // restart starts or ends each of the relays.
 func (s *Steering) restart(found recoveredRelays) {
 	for _, r := range found {

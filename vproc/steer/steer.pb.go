@@ -475,11 +475,12 @@ func (x *Substitute) GetPackets() bool {
 // Transit is a stored Departure or Arrival.
 type Transit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                        // of a departure
+	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                        // of a departure; -1 if it has a connection
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                         // of an arrival
 	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                     // the owner is 0 for this node
 	Relays        []uint64               `protobuf:"fixed64,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`          // see StoredRelay
 	Substitutes   []uint32               `protobuf:"varint,5,rep,packed,name=substitutes,proto3" json:"substitutes,omitempty"` // the indexes of the files that have one; these are stored after the sockets
+	Connection    uint64                 `protobuf:"varint,6,opt,name=connection,proto3" json:"connection,omitempty"`          // as in StoredEnd, if this passes on a connection instead of a process
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -549,6 +550,170 @@ func (x *Transit) GetSubstitutes() []uint32 {
 	return nil
 }
 
+func (x *Transit) GetConnection() uint64 {
+	if x != nil {
+		return x.Connection
+	}
+	return 0
+}
+
+// StoredEnd is one end of the channel of a served file or a named listener.
+type StoredEnd struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`        // of its journal
+	Relay         uint64                 `protobuf:"fixed64,2,opt,name=relay,proto3" json:"relay,omitempty"`           // the ID of the channel's relay on this node
+	Present       []bool                 `protobuf:"varint,3,rep,packed,name=present,proto3" json:"present,omitempty"` // which of its descriptors exist
+	Owner         bool                   `protobuf:"varint,4,opt,name=owner,proto3" json:"owner,omitempty"`            // this node has the real file or socket
+	User          uint32                 `protobuf:"varint,5,opt,name=user,proto3" json:"user,omitempty"`              // of the process
+	Group         uint32                 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"`
+	Groups        []uint32               `protobuf:"varint,7,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Served        *Served                `protobuf:"bytes,8,opt,name=served,proto3" json:"served,omitempty"`
+	Mount         string                 `protobuf:"bytes,9,opt,name=mount,proto3" json:"mount,omitempty"`  // see served.File
+	Terms         []byte                 `protobuf:"bytes,10,opt,name=terms,proto3" json:"terms,omitempty"` // a fuse.Terms
+	Named         *Named                 `protobuf:"bytes,11,opt,name=named,proto3" json:"named,omitempty"`
+	Inode         uint64                 `protobuf:"varint,12,opt,name=inode,proto3" json:"inode,omitempty"`           // of the substitute
+	Followed      bool                   `protobuf:"varint,13,opt,name=followed,proto3" json:"followed,omitempty"`     // the substitute has become the real listener
+	Connection    uint64                 `protobuf:"varint,14,opt,name=connection,proto3" json:"connection,omitempty"` // the inode of the connection that is being passed on; storing it commits its relay
+	Message       []byte                 `protobuf:"bytes,15,opt,name=message,proto3" json:"message,omitempty"`        // is to be sent for that connection
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredEnd) Reset() {
+	*x = StoredEnd{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredEnd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredEnd) ProtoMessage() {}
+
+func (x *StoredEnd) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredEnd.ProtoReflect.Descriptor instead.
+func (*StoredEnd) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StoredEnd) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetRelay() uint64 {
+	if x != nil {
+		return x.Relay
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetPresent() []bool {
+	if x != nil {
+		return x.Present
+	}
+	return nil
+}
+
+func (x *StoredEnd) GetOwner() bool {
+	if x != nil {
+		return x.Owner
+	}
+	return false
+}
+
+func (x *StoredEnd) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *StoredEnd) GetServed() *Served {
+	if x != nil {
+		return x.Served
+	}
+	return nil
+}
+
+func (x *StoredEnd) GetMount() string {
+	if x != nil {
+		return x.Mount
+	}
+	return ""
+}
+
+func (x *StoredEnd) GetTerms() []byte {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
+func (x *StoredEnd) GetNamed() *Named {
+	if x != nil {
+		return x.Named
+	}
+	return nil
+}
+
+func (x *StoredEnd) GetInode() uint64 {
+	if x != nil {
+		return x.Inode
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetFollowed() bool {
+	if x != nil {
+		return x.Followed
+	}
+	return false
+}
+
+func (x *StoredEnd) GetConnection() uint64 {
+	if x != nil {
+		return x.Connection
+	}
+	return 0
+}
+
+func (x *StoredEnd) GetMessage() []byte {
+	if x != nil {
+		return x.Message
+	}
+	return nil
+}
+
 // StoredRelay is the constant part of a relay. The rest is in its journal.
 type StoredRelay struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -565,7 +730,7 @@ type StoredRelay struct {
 
 func (x *StoredRelay) Reset() {
 	*x = StoredRelay{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	mi := &file_vproc_steer_steer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +742,7 @@ func (x *StoredRelay) String() string {
 func (*StoredRelay) ProtoMessage() {}
 
 func (x *StoredRelay) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	mi := &file_vproc_steer_steer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +755,7 @@ func (x *StoredRelay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredRelay.ProtoReflect.Descriptor instead.
 func (*StoredRelay) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{6}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *StoredRelay) GetVersion() uint32 {
@@ -688,13 +853,35 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\tpeer_name\x18\n" +
 	" \x01(\fR\bpeerName\x12,\n" +
 	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
-	"\apackets\x18\f \x01(\bR\apackets\"\x8e\x01\n" +
+	"\apackets\x18\f \x01(\bR\apackets\"\xae\x01\n" +
 	"\aTransit\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12%\n" +
 	"\x05files\x18\x03 \x03(\v2\x0f.ssi.steer.FileR\x05files\x12\x16\n" +
 	"\x06relays\x18\x04 \x03(\x06R\x06relays\x12 \n" +
-	"\vsubstitutes\x18\x05 \x03(\rR\vsubstitutes\"\xa7\x01\n" +
+	"\vsubstitutes\x18\x05 \x03(\rR\vsubstitutes\x12\x1e\n" +
+	"\n" +
+	"connection\x18\x06 \x01(\x04R\n" +
+	"connection\"\x98\x03\n" +
+	"\tStoredEnd\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
+	"\x05relay\x18\x02 \x01(\x06R\x05relay\x12\x18\n" +
+	"\apresent\x18\x03 \x03(\bR\apresent\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\bR\x05owner\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\rR\x04user\x12\x14\n" +
+	"\x05group\x18\x06 \x01(\rR\x05group\x12\x16\n" +
+	"\x06groups\x18\a \x03(\rR\x06groups\x12)\n" +
+	"\x06served\x18\b \x01(\v2\x11.ssi.steer.ServedR\x06served\x12\x14\n" +
+	"\x05mount\x18\t \x01(\tR\x05mount\x12\x14\n" +
+	"\x05terms\x18\n" +
+	" \x01(\fR\x05terms\x12&\n" +
+	"\x05named\x18\v \x01(\v2\x10.ssi.steer.NamedR\x05named\x12\x14\n" +
+	"\x05inode\x18\f \x01(\x04R\x05inode\x12\x1a\n" +
+	"\bfollowed\x18\r \x01(\bR\bfollowed\x12\x1e\n" +
+	"\n" +
+	"connection\x18\x0e \x01(\x04R\n" +
+	"connection\x12\x18\n" +
+	"\amessage\x18\x0f \x01(\fR\amessage\"\xa7\x01\n" +
 	"\vStoredRelay\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x12\x12\n" +
@@ -716,7 +903,7 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),          // 0: ssi.steer.File
 	(*Named)(nil),         // 1: ssi.steer.Named
@@ -724,24 +911,27 @@ var file_vproc_steer_steer_proto_goTypes = []any{
 	(*Served)(nil),        // 3: ssi.steer.Served
 	(*Substitute)(nil),    // 4: ssi.steer.Substitute
 	(*Transit)(nil),       // 5: ssi.steer.Transit
-	(*StoredRelay)(nil),   // 6: ssi.steer.StoredRelay
-	(*socket.State)(nil),  // 7: ssi.socket.State
-	(*socket.Option)(nil), // 8: ssi.socket.Option
+	(*StoredEnd)(nil),     // 6: ssi.steer.StoredEnd
+	(*StoredRelay)(nil),   // 7: ssi.steer.StoredRelay
+	(*socket.State)(nil),  // 8: ssi.socket.State
+	(*socket.Option)(nil), // 9: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	7, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
-	4, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
-	3, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
-	1, // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	8, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	2, // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	8, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	0, // 7: ssi.steer.Transit.files:type_name -> ssi.steer.File
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	8,  // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	4,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
+	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
+	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
+	9,  // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	2,  // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	9,  // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0,  // 7: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	3,  // 8: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
+	1,  // 9: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -755,7 +945,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -51,7 +51,7 @@ type Steering struct {
 	files      map[string]int        // that are served, by their keys
 	guestFiles map[string]*guestFile // by their mounts
 
-	namespaces, guards, transits, storedRelays *keeper.Shelf // nil before Recover
+	namespaces, guards, transits, storedRelays, storedEnds *keeper.Shelf // set by Recover
 
 	placeholders *keeper.FileSet
 	awaited      map[id.Node]int // reports that are due before unclaimed routes are dropped

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -22,8 +23,11 @@ type Interrupted struct {
 }
 
 // Store lets the next Steering end the departure. The process must not run again before End, even after a crash.
-func (d *Departure) Store() (err error) {
-	t, fds := &Transit{Pid: int32(d.pid), Relays: idsOf(d.relays)}, []int(nil)
+func (d *Departure) Store() error { return d.store(&Transit{Pid: int32(d.pid)}) }
+
+func (d *Departure) store(t *Transit) (err error) {
+	var fds []int
+	t.Relays = idsOf(d.relays)
 	for _, l := range d.sockets {
 		if l.taken {
 			t.Files, fds = append(t.Files, transitFile(l.State, l.guest)), append(fds, l.fd)
@@ -34,8 +38,11 @@ func (d *Departure) Store() (err error) {
 }
 
 // Store lets the next Steering end an arrival whose files all survive a crash. The process must not run before End.
-func (a *Arrival) Store(key string) (err error) {
-	t, fds := &Transit{Key: []byte(key), Relays: idsOf(a.relays)}, []int(nil)
+func (a *Arrival) Store(key string) error { return a.store(&Transit{Key: []byte(key)}) }
+
+func (a *Arrival) store(t *Transit) (err error) {
+	var fds []int
+	t.Relays = idsOf(a.relays)
 	for _, in := range a.sockets {
 		t.Files, fds = append(t.Files, transitFile(in.State, in.guest)), append(fds, in.fd)
 	}
@@ -59,47 +66,69 @@ func transitFile(state *socket.State, g *guest) *File {
 func (s *Steering) storeTransit(t *Transit, fds []int) (*keeper.Record, error) {
 	r := s.transits.NewRecord()
 	data, err := proto.Marshal(t)
-	if err != nil || len(fds)+len(t.Relays) == 0 {
+	if err != nil || len(fds)+len(t.Relays) == 0 || s.transits == nil {
 		return r, err
 	}
 	return r, r.Store(data, fds...)
 }
 
 // recoverTransit adds a stored departure or arrival to found, and closes the files. The lock is held.
-func (s *Steering) recoverTransit(found Interrupted, relays recoveredRelays, r *keeper.Record, data []byte,
-	files []*os.File) (err error) {
+func (s *Steering) recoverTransit(found *recovery, r *keeper.Record, data []byte, files []*os.File) (err error) {
 	defer closeAll(files)
 	var t Transit
 	if proto.Unmarshal(data, &t) != nil || len(t.Files)+len(t.Substitutes) != len(files) {
 		r.Drop()
 		return errors.New("the stored sockets of a migration have an unsupported format")
 	}
-	own := func(i int) int {
-		fd, failed := dupFile(files[i])
-		err = errors.Join(err, failed)
-		return fd
+	fds := make([]int, len(files))
+	for i, f := range files {
+		if fds[i], err = dupFile(f); err != nil {
+			r.Drop()
+			usock.CloseAll(fds[:i])
+			return err
+		}
 	}
 	if t.Pid != 0 {
-		d := &Departure{s: s, pid: int(t.Pid), pidfd: -1, record: r, relays: relays.claim(t.Relays)}
-		found.Departures[d.pid] = d
-		for i, f := range t.Files {
-			if fd := own(i); fd >= 0 {
-				err = errors.Join(err, d.recoverSocket(f, fd))
-			}
-		}
-		return err
+		return found.addDeparture(&Departure{s: s, pid: int(t.Pid), pidfd: -1, record: r}, &t, fds)
 	}
 	a := s.Arrive(0)
-	found.Arrivals[string(t.Key)], a.record, a.relays = a, r, relays.claim(t.Relays)
+	a.record = r
+	return found.addArrival(a, &t, fds)
+}
+
+func (found *recovery) addDeparture(d *Departure, t *Transit, fds []int) (err error) {
+	if t.Connection != 0 {
+		found.connections[t.Connection] = d.End
+	} else {
+		found.Departures[d.pid] = d
+	}
+	d.relays = found.relays.claim(t.Relays)
+	for _, r := range d.relays {
+		found.leaving[r.id] = d
+	}
 	for i, f := range t.Files {
-		fd, substitute := own(i), -1
+		err = errors.Join(err, d.recoverSocket(f, fds[i]))
+	}
+	return err
+}
+
+func (found *recovery) addArrival(a *Arrival, t *Transit, fds []int) (err error) {
+	if t.Connection != 0 {
+		found.connections[t.Connection] = a.End
+	} else {
+		found.Arrivals[string(t.Key)] = a
+	}
+	a.relays, a.recovered = found.relays.claim(t.Relays), slices.Clone(fds[:len(t.Files)])
+	for _, r := range a.relays {
+		found.arriving[r.id] = a
+	}
+	for i, f := range t.Files {
+		substitute := -1
 		if n := slices.Index(t.Substitutes, uint32(i)); n >= 0 {
-			substitute = own(len(t.Files) + n)
-			a.recovered = append(a.recovered, substitute)
-		} else {
-			a.recovered = append(a.recovered, fd)
+			substitute = fds[len(t.Files)+n]
+			a.recovered[i] = substitute
 		}
-		err = errors.Join(err, a.recoverSocket(f, fd, substitute))
+		err = errors.Join(err, a.recoverSocket(f, fds[i], substitute))
 	}
 	return err
 }
