@@ -16,6 +16,7 @@ func AcceptInto(listener, socket int) error {
 	message := &unix.Msghdr{Iov: &unix.Iovec{Base: new(byte), Len: 1}, Iovlen: 1, Control: &rights[0],
 		Controllen: uint64(len(rights))}
 	calls := []Call{
+		ContinueOrphan(),
 		{Nr: unix.SYS_ACCEPT4, Args: [6]uint64{uint64(listener), 0, 0, unix.SOCK_CLOEXEC},
 			Kept: rights[unix.CmsgLen(0):]}, // the upper half of the result is padding
 		{Nr: unix.SYS_SENDMSG, Args: [6]uint64{uint64(socket), uint64(uintptr(unsafe.Pointer(message)))}},
@@ -23,10 +24,10 @@ func AcceptInto(listener, socket int) error {
 	var pinner runtime.Pinner // also keeps the message off the stack
 	pinner.Pin(message)
 	defer pinner.Unpin()
-	calls[0].Ret = NotMade
+	calls[1].Ret = NotMade
 	err := Deputize(Identity{Self: true}, calls)
-	if calls[0].Ret >= 0 {
-		_ = unix.Close(int(calls[0].Ret))
+	if calls[1].Ret >= 0 {
+		_ = unix.Close(int(calls[1].Ret))
 	}
 	for i := range calls {
 		if e := calls[i].Errno(); e != 0 {

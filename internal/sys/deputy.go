@@ -64,6 +64,11 @@ type Call struct {
 	Kept []byte
 }
 
+// ContinueOrphan returns a call that makes a stopped deputy continue when this process dies.
+func ContinueOrphan() Call {
+	return Call{Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_PDEATHSIG, uint64(unix.SIGCONT)}}
+}
+
 // LoadKept reads what StoreKept or a deputy wrote to 8 aligned bytes (Call.Kept).
 func LoadKept(b []byte) int64 {
 	_ = b[7]

@@ -60,7 +60,7 @@ func (r *Rescuer) script(self, file, offset, socket int) []Call {
 	r.message = unix.Msghdr{Iov: &r.data, Iovlen: 1, Control: &r.rights[0], Controllen: uint64(len(r.rights))}
 	number := address(unsafe.Pointer(&r.rights[unix.CmsgLen(0)]))
 	return []Call{
-		{Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_PDEATHSIG, uint64(unix.SIGCONT)}}, // in case both are stopped
+		ContinueOrphan(),
 		{Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_NAME, address(unsafe.Pointer(&r.name))}},
 		{Nr: unix.SYS_PPOLL, Args: [6]uint64{address(unsafe.Pointer(&r.exit)), 1}},
 		{Nr: unix.SYS_PREAD64, Args: [6]uint64{uint64(file), number, 4, uint64(offset)}},

@@ -9,7 +9,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestRelaysSurviveRexecd kills rexecd at either end of busy relays. No data may be lost or repeated.
+// TestRelaysSurviveRexecd kills rexecd at either end of busy pipes, Unix sockets, a listener and a served file.
+// No data or connection may be lost or repeated.
 func TestRelaysSurviveRexecd(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "relaycrash.py")

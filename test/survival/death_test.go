@@ -74,10 +74,11 @@ func TestDeathClosesSockets(t *testing.T) {
 		crash func()
 		want  string
 	}{
-		{func() { restartRexecd(c) }, "0"}, // the relayed pipe ends the process, and its kernel closes the socket
+		{func() { restartRexecd(c) }, "0"}, // the datagram socket ends the process, whose kernel closes the rest
 		{func() { testkit.Must(t, c.Crash(c.Context(), 2)) }, "cat: -: Connection reset by peer\n1"},
 	} {
 		c.StartJob(1, "server", `/usr/bin/python3 -uc 'import os, socket
+named = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); named.bind("/tmp/named%d" % os.getpid())
 s = socket.create_server(("", 7001)); print(os.getpid())
 peer = s.accept(); print("connected"); s.accept()' 3>&1 >&2 | cat`)
 		c.WaitMatch(1, "cat /run/server", `^\d+\n$`)

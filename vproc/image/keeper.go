@@ -45,7 +45,8 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 // the reading one counts.
 func (s *Snapshot) sharer(f *openFile) int {
 	for _, h := range s.others.files[f.link] {
-		if !s.isKeeper(h.pid) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
+		// The Keeper's deputies are not recognized while they exit, but have no descriptors by then.
+		if !s.isKeeper(h.pid) && h.may(f.mode()&unix.O_WRONLY) {
 			return h.pid
 		}
 	}

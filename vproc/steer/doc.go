@@ -14,10 +14,12 @@
 // substitute, and a TCP connection, which migrates like any other, joins the two. Such relays also serve regular files
 // and carry the traffic of named unix(7) sockets.
 //
+// Everything but named datagram sockets survives a crash of the daemon; see Recover.
+//
 //	departure.go, arrival.go        the source and target of a migration
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	guest.go, netns.go              claims and queued packets; the network namespace
-//	recover.go, *_records.go        taking over or releasing the sockets and relays of a crashed daemon
+//	recover.go, *_records.go        taking over the sockets, relays and channels of a crashed daemon
 //	transit.go                      the same for sockets whose migration it was committing
 //	relay.go, substitute.go         copying data; substitutes for files that stay behind
 //	journal.go                      the data in a relay, which survives a crash

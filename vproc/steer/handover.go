@@ -1,8 +1,16 @@
 package steer
 
-// Resumable reports whether the next Steering would recover everything that processes depend on.
+import "golang.org/x/sys/unix"
+
+// Resumable reports whether the next Steering would recover everything that processes depend on. That excludes
+// named datagram sockets, and files that are served from here, because an append in progress would fail.
 func (s *Steering) Resumable() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.relays)+len(s.forwarders)+len(s.draining)+len(s.files)+len(s.guestFiles) == 0
+	for _, f := range s.forwarders {
+		if f.Type == unix.SOCK_DGRAM {
+			return false
+		}
+	}
+	return len(s.files) == 0 && s.datagramSockets.Load() == 0
 }

@@ -123,7 +123,9 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 		return description, d.keepListener(named, kept, channel[0])
 	}
 	s := d.s
+	s.datagramSockets.Add(1)
 	d.kept = append(d.kept, func(left bool) {
+		defer s.datagramSockets.Add(-1)
 		defer usock.CloseAll([]int{kept, channel[0]})
 		if !left {
 			return

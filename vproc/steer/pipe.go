@@ -172,8 +172,9 @@ func (r *relay) writeByDeputy(data []byte) (made bool, err error) {
 	runtime.LockOSThread() // else this thread might become a tracer, which waits for all of its children
 	defer runtime.UnlockOSThread()
 	head := r.in.head
-	calls := []sys.Call{{Nr: unix.SYS_GETPID, Kept: head.started[:]}, {Nr: unix.SYS_WRITE, Kept: head.result[:],
+	calls := []sys.Call{sys.ContinueOrphan(), {Nr: unix.SYS_WRITE,
 		Args: [6]uint64{uint64(r.near), 0, uint64(len(data))}, Mem: []sys.Memory{{Arg: 1, Data: data}}}}
+	calls[0].Kept, calls[1].Kept = head.started[:], head.result[:]
 	r.in.begin(callDeputy)
 	if err = sys.Deputize(sys.Identity{Self: true}, calls); err == nil && calls[1].Errno() != 0 {
 		err = calls[1].Errno()

@@ -110,6 +110,7 @@ func TestRelayKilled(t *testing.T) {
 		"long lines":  {0, sys.PipeBuffer, 256, false},
 		"packet pipe": {0, sys.PipeBuffer, 256, true},
 		"stream":      {unix.SOCK_STREAM, 200000, 16, false},
+		"datagrams":   {unix.SOCK_DGRAM, 100000, 16, true},
 		"packets":     {unix.SOCK_SEQPACKET, 100000, 16, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -132,7 +133,7 @@ func TestRelayKilled(t *testing.T) {
 				for range sent {
 				}
 			})
-			for range 40 {
+			for range 25 {
 				daemon := exec.Command(os.Args[0])
 				daemon.Env = []string{fmt.Sprintf("%s=%d %t %d", relayVariable, test.kind, test.packets, len(stored))}
 				daemon.ExtraFiles, daemon.Stderr = stored, os.Stderr

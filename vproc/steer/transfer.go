@@ -108,7 +108,7 @@ func (r *relay) send(d *direction, fd int, data []byte) error {
 
 // afterRead ends a direction if its source has failed. It reports whether the read has moved something.
 func (r *relay) afterRead(d *direction, err error) bool {
-	if err != nil && !errors.Is(err, unix.EAGAIN) {
+	if err != nil && !errors.Is(err, unix.EAGAIN) && r.failure == nil {
 		d.ended = true
 		d.save()
 	}
@@ -117,7 +117,7 @@ func (r *relay) afterRead(d *direction, err error) bool {
 
 // afterWrite is like afterRead for the destination.
 func (r *relay) afterWrite(d *direction, err error) bool {
-	if err != nil && !errors.Is(err, unix.EAGAIN) {
+	if err != nil && !errors.Is(err, unix.EAGAIN) && r.failure == nil {
 		d.set(cursor{ended: true})
 	}
 	return err == nil && r.failure == nil
