@@ -45,21 +45,21 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 // the reading one counts.
 func (s *Snapshot) sharer(f *openFile) int {
 	for _, h := range s.others.files[f.link] {
-		// The Keeper's deputies are not recognized while they exit, but have no descriptors by then.
-		if !s.isKeeper(h.pid) && h.may(f.mode()&unix.O_WRONLY) {
+		if !s.isKeeper(h) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
 			return h.pid
 		}
 	}
 	return 0
 }
 
-// isKeeper reports whether a process is the Keeper or, like a sys.Rescuer, shares its descriptor table.
-func (s *Snapshot) isKeeper(pid int) bool {
+// isKeeper reports whether a holder is the Keeper or, like a sys.Rescuer, shares its descriptor table.
+func (s *Snapshot) isKeeper(h holder) bool {
 	if s.keeper == nil {
 		return false
 	}
-	order, err := sys.Compare(pid, s.keeper.PID(), sys.KcmpFiles, 0, 0)
-	return err == nil && order == 0 || errors.Is(err, unix.ESRCH) // it has exited, and shares nothing
+	order, err := sys.Compare(h.pid, s.keeper.PID(), sys.KcmpFiles, 0, 0)
+	_, open := h.flags() // a deputy that has exited meanwhile shares nothing
+	return err == nil && order == 0 || !open
 }
 
 // reopenSteered makes these files while the process can still stay where it is.

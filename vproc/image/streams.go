@@ -63,7 +63,7 @@ func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 		return false, nil
 	}
 	for _, h := range s.others.files[f.link] {
-		if h.pid != os.Getpid() && !s.isKeeper(h.pid) && !s.streams.Shared {
+		if h.pid != os.Getpid() && !s.isKeeper(h) && !s.streams.Shared {
 			return false, sharedWith(h.pid)
 		}
 	}
