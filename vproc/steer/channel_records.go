@@ -128,7 +128,7 @@ func (s *Steering) resumeEnd(e *recoveredEnd) error {
 func (s *Steering) resumeLeft(e *recoveredEnd) error {
 	l := &left{channelEnd: e.channelEnd, channel: e.fds[0], listener: e.fds[1], queue: [2]int(e.fds[2:]),
 		file: e.stored.Named.GetFollows().GetFile()}
-	err := l.handshake.open(e.journal)
+	err := l.mapHandshake(e.journal)
 	switch {
 	case err == nil && e.departure != nil:
 		e.departure.keep(l)
@@ -145,7 +145,7 @@ func (s *Steering) resumeForwarder(e *recoveredEnd) (err error) {
 		followed: e.stored.Followed, channel: e.fds[0], file: e.fds[1], beside: e.fds[2], watch: e.fds[3],
 		nameless: e.fds[4], client: e.fds[5]}
 	f.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	switch err = cmp.Or(err, f.handshake.open(e.journal)); {
+	switch err = cmp.Or(err, f.mapHandshake(e.journal)); {
 	case err == nil && e.departure != nil:
 		e.departure.forwarders = append(e.departure.forwarders, f)
 	case err == nil && e.arrival != nil:

@@ -40,7 +40,7 @@ type handshakeState struct {
 	started, followed atomic.Bool // only on the node of the real listener
 }
 
-func (h *handshake) open(journal int) (err error) {
+func (h *handshake) mapHandshake(journal int) (err error) {
 	if err = unix.Ftruncate(journal, headerSize); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (d *Departure) keepListener(named *Named, listener, channel int) error {
 	l := &left{channelEnd: e, listener: listener, channel: channel, queue: [2]int{-1, -1},
 		file: named.Follows.GetFile()}
 	d.keep(l)
-	if err = cmp.Or(err, l.handshake.open(e.journal)); err != nil {
+	if err = cmp.Or(err, l.mapHandshake(e.journal)); err != nil {
 		return err
 	}
 	queue, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)

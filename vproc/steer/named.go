@@ -143,7 +143,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 		client: -1, uid: a.uid}
 	a.forwarders, fd = append(a.forwarders, f), -1
 	f.channelEnd, err = a.s.newEnd(&StoredEnd{Relay: newest(a.relays), Named: named, User: a.uid})
-	if err = cmp.Or(err, f.handshake.open(f.journal)); err != nil {
+	if err = cmp.Or(err, f.mapHandshake(f.journal)); err != nil {
 		return -1, err
 	}
 	open := func() (err error) {
