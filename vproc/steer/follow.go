@@ -94,16 +94,18 @@ func (s *Steering) leaveHome(l *left) {
 	if l.file == "" || l.draining != nil {
 		return
 	}
-	l.followed.Store(true)
 	s.mu.Lock()
 	s.draining[l] = true
 	s.mu.Unlock()
 	l.draining = time.AfterFunc(drainTime, func() { s.shutLeft(func(o *left) bool { return o == l }) })
+	if l.followed.Load() { // an earlier daemon did the rest, and the process may have returned since
+		return
+	}
 	file, err := usock.FileOf(l.listener)
 	if err == nil {
 		err = cmp.Or(special.SetHome(file, false), unix.Close(file))
 	}
-	if err != nil && s.ctx.Err() == nil {
+	if l.followed.Store(err == nil); err != nil && s.ctx.Err() == nil {
 		l.draining.Stop()
 		s.c.Log.Warn("a socket that has moved", "op", "steer", "err", err)
 	}
