@@ -1,11 +1,15 @@
 package sys
 
 import (
+	"errors"
 	"runtime"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
+
+// ErrNoAccept means that AcceptInto could not run its deputy. Connections may still be waiting.
+var ErrNoAccept = errors.New("cannot run the process that accepts a connection")
 
 // AcceptInto accepts a connection from a non-blocking listener, and sends it through a Unix socket with one byte of
 // data. A deputy makes both calls, so the connection is not lost if this process is killed.
@@ -26,7 +30,9 @@ func AcceptInto(listener, socket int) error {
 	defer pinner.Unpin()
 	calls[1].Ret = NotMade
 	err := Deputize(Identity{Self: true}, calls)
-	if calls[1].Ret >= 0 {
+	if calls[1].Ret == NotMade {
+		return errors.Join(ErrNoAccept, err)
+	} else if calls[1].Ret >= 0 {
 		_ = unix.Close(int(calls[1].Ret))
 	}
 	for i := range calls {

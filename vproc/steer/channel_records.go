@@ -95,7 +95,7 @@ func (e *recoveredEnd) open(data []byte, files []*os.File) (err error) {
 // recoverEnds returns the stored ends. No relay has been started yet.
 func (s *Steering) recoverEnds(keep *keeper.Client, found *recovery) (ends []*recoveredEnd, err error) {
 	s.storedEnds, err = keep.Records("migration-channels", func(r *keeper.Record, data []byte, files []*os.File) {
-		defer closeAll(files)
+		defer keeper.CloseAll(files)
 		e := &recoveredEnd{channelEnd: &channelEnd{&StoredEnd{}, -1, r}, fds: [...]int{-1, -1, -1, -1, -1, -1}}
 		if err := e.open(data, files); err != nil {
 			s.warnLost(err)

@@ -145,7 +145,7 @@ func (s *Steering) accept(l *left) error {
 		return io.EOF
 	}
 	err := sys.AcceptInto(l.listener, l.queue[1])
-	if err != nil && files[0].Revents&unix.POLLRDHUP != 0 {
+	if err != nil && !errors.Is(err, sys.ErrNoAccept) && files[0].Revents&unix.POLLRDHUP != 0 {
 		return io.EOF
 	}
 	return err

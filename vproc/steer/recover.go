@@ -99,7 +99,7 @@ func (s *Steering) recoverHolder(holder *os.File) {
 
 // recoverGuard completes an interrupted call of replace. The lock is held.
 func (s *Steering) recoverGuard(r *keeper.Record, data []byte, guard []*os.File) {
-	defer closeAll(guard)
+	defer keeper.CloseAll(guard)
 	defer r.Drop()
 	var f flow
 	if !wire.Decode(data, &f) || s.routes[f] != nil {
@@ -123,12 +123,6 @@ func (s *Steering) replaceRestored() {
 		} else {
 			_ = unix.Close(fd)
 		}
-	}
-}
-
-func closeAll(files []*os.File) {
-	for _, f := range files {
-		_ = f.Close()
 	}
 }
 
@@ -185,7 +179,7 @@ func (g *guest) storeReleased() error {
 
 // recoverGuest serves the namespace that storeGuest has kept, and closes the files. The lock is held.
 func (s *Steering) recoverGuest(set []*os.File) error {
-	defer closeAll(set)
+	defer keeper.CloseAll(set)
 	var owner id.Node
 	if _, err := fmt.Fscanf(io.NewSectionReader(set[0], 0, releasedAt), "%d", &owner); err != nil || len(set) != 2 {
 		return errors.New("a stored namespace has an unsupported format")

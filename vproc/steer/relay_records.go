@@ -45,7 +45,7 @@ func (s *Steering) store(r *relay) error {
 
 // openRelay returns a stored relay, and closes the files.
 func openRelay(stored *StoredRelay, files []*os.File) (_ *relay, err error) {
-	defer closeAll(files)
+	defer keeper.CloseAll(files)
 	r := emptyRelay()
 	fds := r.descriptors()
 	if stored.Version != journalVersion || len(files) < 2 || len(files) > len(fds) {

@@ -215,3 +215,20 @@ func TestRelayDeliversAfterClose(t *testing.T) {
 	}
 	testkit.Eventually(t, "the relay has ended", func() bool { return !s.InUse() })
 }
+
+// A peer that closes with unread input resets the socket. What it wrote before must still arrive.
+func TestRelayReadsAfterReset(t *testing.T) {
+	near, far := channelOf(t, unix.SOCK_STREAM, false), channelOf(t, unix.SOCK_STREAM, false)
+	defer unix.Close(far[1])
+	r, err := newRelay(near[0], far[0], unix.SOCK_STREAM, true, true, false)
+	testkit.Must(t, err)
+	defer r.close()
+	for _, fd := range near {
+		_, err := unix.Write(fd, []byte("reply"))
+		testkit.Must(t, err)
+	}
+	testkit.Must(t, unix.Close(near[1]))
+	if r.readNear(); string(r.out.pending()) != "reply" {
+		t.Errorf("the relay has read %q", r.out.pending())
+	}
+}

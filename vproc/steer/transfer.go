@@ -83,7 +83,12 @@ func (r *relay) receive(d *direction, fd, size int) error {
 	}
 	d.begin(callReceive)
 	defer r.complete(d)
-	return d.head.message.Receive(fd, room[:size], nil, nil, unix.MSG_DONTWAIT)
+	receive := func() error { return d.head.message.Receive(fd, room[:size], nil, nil, unix.MSG_DONTWAIT) }
+	// Unlike recvmsg(2), recvmmsg(2) returns and clears a socket's error before it returns queued data.
+	if err = receive(); err != nil && !errors.Is(err, unix.EAGAIN) && receive() == nil {
+		return nil
+	}
+	return err
 }
 
 func (r *relay) received(d *direction, n int) {

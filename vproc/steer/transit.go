@@ -74,7 +74,7 @@ func (s *Steering) storeTransit(t *Transit, fds []int) (*keeper.Record, error) {
 
 // recoverTransit adds a stored departure or arrival to found, and closes the files. The lock is held.
 func (s *Steering) recoverTransit(found *recovery, r *keeper.Record, data []byte, files []*os.File) (err error) {
-	defer closeAll(files)
+	defer keeper.CloseAll(files)
 	var t Transit
 	if proto.Unmarshal(data, &t) != nil || len(t.Files)+len(t.Substitutes) != len(files) {
 		r.Drop()
