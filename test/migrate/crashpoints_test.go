@@ -14,7 +14,8 @@ import (
 )
 
 // TestRexecdKilledAnywhere kills rexecd at random system calls of a migration, on the source, the target and the home
-// node. The process must continue on one node, with its threads, input, output, sockets and relays.
+// node. The process must continue on one node, with its threads, input, output, sockets and relays. The same is
+// checked for the whole life of an onnode command.
 func TestRexecdKilledAnywhere(t *testing.T) {
 	t.Parallel()
 	const program = "/usr/bin/python3 -B /tmp/crashpoints.py"

@@ -77,7 +77,7 @@ status 0
 -2-3-1-2-2-3-1-2far$`)
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Eventually(t, "rexecd has closed them", func() bool {
-			return !regexp.MustCompile("/tmp/|fuse").MatchString(c.Must(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"))
+			return !regexp.MustCompile("/tmp/|fuse").MatchString(c.Must(n, "sh", "-c", "ls -l /proc/$(pgrep -P 1 -xf 'ssi rexecd')/fd/; true"))
 		})
 	}
 }

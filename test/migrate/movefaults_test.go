@@ -77,16 +77,14 @@ func (f moveFault) script() (script, says string) {
 	case f.what != "origin":
 	case f.point == 1:
 		nodes = f.from.String()
-	case f.point < 4: // detected by the target, so the kill may follow the commit and end connections
-		program = hasher + "1000000"
-	default:
-		program, nodes = hasher+"1000000", f.to.String()
+	case f.point == 4:
+		nodes = f.to.String()
 	}
 	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
 	}
-	// Post-copy needs rexecd until all pages are sent, and the freezer cannot stop a thread that holds them.
-	if f.what == "origin" || f.what == "pause" && f.point == 4 {
+	// The freezer cannot stop the process that holds the pages for post-copy.
+	if f.what == "pause" && f.point == 4 {
 		flags += " --memory full"
 	}
 	return harness.DialogPrelude + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
@@ -163,12 +161,12 @@ func moveWith(c *harness.Cluster, f moveFault) {
 		if role == "rexecd" && f.point <= 2 { // the expected result requires the kill to precede the commit
 			priority = "chrt -r -p 1 $$; "
 		}
-		c.Try(node, "sh", "-c", priority+fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
+		c.Try(node, "sh", "-c", priority+fmt.Sprintf("P=%s; role=$(pgrep -P 1 -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
 			pids[0], role, faultPoints[f.point].when))
 		var err error
 		switch role {
 		case "origin":
-			c.Try(f.from, "sh", "-c", "kill -9 $(pgrep -xf 'ssi rexecd')")
+			c.Try(f.from, "sh", "-c", "kill -9 $(pgrep -P 1 -xf 'ssi rexecd')")
 		case "cut":
 			err = c.Cut(c.Context(), f.from, f.to, false)
 			err = errors.Join(err, retry.Pause(c.Context(), lasts), c.Heal(c.Context(), 0, 0))
@@ -286,6 +284,6 @@ func TestReturnEndsSession(t *testing.T) {
 	pid := strings.TrimSpace(c.Must(1, "pgrep", "-xf", "sleep 9007"))
 	c.Script(1, "for i in $(seq 40); do migrate $((i % 2 + 1)) "+pid+"; done")
 	testkit.Eventually(t, "rexecd has no pidfd for the process", func() bool {
-		return !strings.Contains(c.Must(1, "sh", "-c", "cat /proc/$(pgrep -xf 'ssi rexecd')/fdinfo/*; true"), "Pid:\t"+pid+"\n")
+		return !strings.Contains(c.Must(1, "sh", "-c", "cat /proc/$(pgrep -P 1 -xf 'ssi rexecd')/fdinfo/*; true"), "Pid:\t"+pid+"\n")
 	})
 }

@@ -26,8 +26,9 @@ func TestReportedDead(t *testing.T) {
 		},
 	} {
 		c.Subtest(name, func(c *harness.Cluster) {
-			c.StartJob(3, "parent", `trap '' HUP; exec 3>/run/served # a command with a served file ends with rexecd
-				sleep 9001 & until grep -q sleep /proc/$!/comm; do :; done
+			c.StartJob(3, "parent", `trap '' HUP; # a command with a named datagram socket ends with rexecd
+				/usr/bin/python3 -Sc 'import os, socket; s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+s.bind("/tmp/named%d" % os.getpid()); s.set_inheritable(True); os.execvp("sleep", ["sleep", "9001"])' & until grep -q sleep /proc/$!/comm; do :; done
 				migrate 2 $! >/dev/null; echo moved; wait $! 2>/dev/null || echo $?
 				onnode 2 localview pgrep -cxf 'sleep 9001' || true`)
 			c.WaitOutput(3, "cat /run/parent", "moved")

@@ -1,12 +1,13 @@
-"""Kills rexecd at chosen system calls of a migration; see TestRexecdKilledAnywhere.
+"""Kills rexecd at chosen system calls of a command or a migration; see TestRexecdKilledAnywhere.
 
 crashpoints.py killer NODE          serves requests to trace and kill this node's rexecd
-crashpoints.py driver SEED ROUNDS   migrates a worker, ROUNDS times for each route and victim
+crashpoints.py driver SEED ROUNDS   runs onnode and migrates a worker, ROUNDS times for each route and victim
 """
 
 import collections
 import concurrent.futures
 import ctypes
+import functools
 import hashlib
 import itertools
 import os
@@ -93,7 +94,7 @@ def worker(port, source, sink, unix):
     conn.setsockopt(socket.SOL_SOCKET, 32, 2 * REPLY)  # SO_SNDBUFFORCE
     pool, digest, ballast = concurrent.futures.ThreadPoolExecutor(1), hashlib.md5(), b"x" * 1000000
     signal.signal(signal.SIGUSR1, lambda *_: digest.update(b"signal"))
-    named, log = socket.create_server(NAME, family=socket.AF_UNIX), open("/tmp/worker.log", "ab", 0)
+    named, log = socket.create_server(NAME, family=socket.AF_UNIX), open(f"/tmp/worker.{port}.log", "ab", 0)
     os.write(1, b"%d\n" % listener.getsockname()[1])
     stream = conn.makefile("rb")
     echoes = [(open(a, "rb", closefd=False), open(b, "wb", closefd=False)) for a, b in ((source, sink), (unix, unix))]
@@ -122,11 +123,38 @@ def read(fd, size):
     return data
 
 
+class Killers:
+    def __init__(self):
+        self.links = {n: socket.create_connection((f"10.85.0.{n}", PORT), TIMEOUT).makefile("rw") for n in (1, 2, 3)}
+        self.kills = 0
+
+    def ask(self, node, request):
+        print(request, file=self.links[node], flush=True)
+        return self.links[node].readline().split()
+
+    def during(self, work, victim, name, number):
+        """Returns the calls that the victim's rexecd made."""
+        print(f"kill node {victim} at {name} {number}", flush=True)
+        self.ask(victim, f"{name} {number}")
+        work()
+        return collections.Counter(self.ask(victim, "stop"))
+
+    def sample(self, play, victim, rounds):
+        """Calls play once to count the calls, and then with random ones of these."""
+        calls = play(victim, "none", 1)
+        for _ in range(rounds):
+            name = random.choice(sorted(calls))
+            number = calls[name] - int(calls[name] * random.random() ** 2)  # a commit comes last
+            if play(victim, name, number)["killed"]:
+                self.kills += 1
+                self.ask(victim, "restart")
+
+
 class Driver:
     """During each migration the worker has unread input, half of a block, and a reply that is partly unsent."""
 
-    def __init__(self):
-        self.killers = {n: socket.create_connection((f"10.85.0.{n}", PORT), TIMEOUT).makefile("rw") for n in (1, 2, 3)}
+    def __init__(self, killers):
+        self.killers = killers
         there, back, unix = os.pipe(), os.pipe(), [end.detach() for end in socket.socketpair()]
         theirs, self.sinks, self.sources = (there[0], back[1], unix[1]), (there[1], unix[0]), (back[0], unix[0])
         with socket.create_server(("10.85.0.1", 0)) as listener:
@@ -141,10 +169,6 @@ class Driver:
         self.replies, self.port = self.conn.makefile("rb"), int(self.worker.stdout.readline())
         self.digest, self.reply, self.echo, self.node = hashlib.md5(), b"", b"", 1
         self.counts = itertools.count(1)
-
-    def ask(self, node, request):
-        print(request, file=self.killers[node], flush=True)
-        return self.killers[node].readline().split()
 
     def count(self):
         with socket.socket(socket.AF_UNIX) as client:
@@ -182,40 +206,52 @@ class Driver:
         result = self.exchange(lambda: self.migrate(node))
         assert self.node == node and result.returncode == 0, result
 
-    def play(self, source, target, victim, memory, name, number):
-        """Returns the calls that the victim's rexecd made."""
+    def play(self, source, target, victim, name, number):
+        memory = "full" if name == "none" else random.choice(["full", "post"] + ["pre"] * (target != 1))
 
-        def disturbed():
-            self.ask(victim, f"{name} {number}")
+        def migrate():
             print(self.migrate(target, "--memory", memory).stderr, end="", flush=True)
-            return self.ask(victim, "stop")
 
         self.place(source)
-        print(f"{source} to {target}, {memory}: kill node {victim} at {name} {number}", flush=True)
-        calls = self.exchange(disturbed)
+        print(f"{source} to {target}, {memory}: ", end="")
+        calls = self.exchange(lambda: self.killers.during(migrate, victim, name, number))
         assert self.node in (source, target)
         self.place(target)
-        if "killed" in calls:
-            self.ask(victim, "restart")
-        return collections.Counter(calls)
+        return calls
+
+    def finish(self):
+        self.conn.shutdown(socket.SHUT_WR)
+        assert self.worker.wait(TIMEOUT) == 0
+        for fd in self.sources:
+            assert read(fd, BLOCK + 1) == self.echo, "wrong data at the end of a relay"
+        os.unlink(NAME)
+
+
+def command():
+    block = os.urandom(4096)
+    done = subprocess.run(["onnode", "2", "sh", "-c", "cat; exit 7"], input=block, capture_output=True, timeout=TIMEOUT)
+    assert (done.returncode, done.stdout, done.stderr) == (7, block, b""), (done.returncode, done.stderr)
+
+
+def play_command(killers, *point):
+    print("onnode: ", end="")
+    calls = killers.during(command, *point)
+    command()  # waits for the restart
+    return calls
 
 
 def driver(seed, rounds):
-    dice, run, kills = random.Random(seed), Driver(), 0
-    run.place(1)
+    random.seed(seed)
+    killers = Killers()
+    for victim in 1, 2:
+        killers.sample(functools.partial(play_command, killers), victim, rounds)
     for source, target in (1, 2), (2, 3), (3, 1):
+        run = Driver(killers)  # a process cannot return home once that node has reused one of its thread IDs
+        run.place(1)
         for victim in sorted({1, source, target}):
-            calls = run.play(source, target, victim, "full", "none", 1)
-            for _ in range(rounds):
-                memory = dice.choice(["full", "post"] + ["pre"] * (target != 1))
-                name = dice.choice(sorted(calls))
-                number = calls[name] - int(calls[name] * dice.random() ** 2)  # the commit comes last
-                kills += run.play(source, target, victim, memory, name, number)["killed"]
-    run.conn.shutdown(socket.SHUT_WR)
-    assert run.worker.wait(TIMEOUT) == 0
-    for fd in run.sources:
-        assert read(fd, BLOCK + 1) == run.echo, "wrong data at the end of a relay"
-    print(f"survived {kills} crashes")
+            killers.sample(functools.partial(run.play, source, target), victim, rounds)
+        run.finish()
+    print(f"survived {killers.kills} crashes")
 
 
 {"killer": killer, "worker": worker, "driver": driver}[sys.argv[1]](*map(int, sys.argv[2:]))
