@@ -3,6 +3,8 @@ package dlm
 import (
 	"encoding/binary"
 	"slices"
+
+	"ssi/internal/rate"
 )
 
 // maxLocks is how many ranges of a file may be locked: they fit into a value of the registry.
@@ -58,6 +60,7 @@ type lock struct {
 	Start     uint64 `json:"start"`
 	End       uint64 `json:"end"`
 	Exclusive bool   `json:"exclusive,omitempty"`
+	UID       uint32 `json:"uid,omitempty"` // the user who is charged for it
 }
 
 // locks are those of a file.
@@ -68,8 +71,17 @@ func (all locks) of(s space) locks {
 	return slices.DeleteFunc(slices.Clone(all), func(l lock) bool { return s.index(l.life) < 0 })
 }
 
-// apply carries out a request of a node as fcntl(2) says. Done again, it has the same result.
-func (all locks) apply(by life, r request) (after locks, answer request) {
+// allows reports whether a user's share has room for n more ranges.
+func (all locks) allows(uid uint32, n int) bool {
+	var shares rate.Shares
+	for _, l := range all {
+		shares.Add(l.UID)
+	}
+	return shares.AllowsN(uid, n, maxLocks)
+}
+
+// apply carries out a request of a user on a node as fcntl(2) says. Done again, it has the same result.
+func (all locks) apply(by life, uid uint32, r request) (after locks, answer request) {
 	if r.Op < opLock || r.Op > opGet || r.Start > r.End || r.End >= 1<<63 {
 		return all, r.answer(invalid)
 	}
@@ -86,7 +98,7 @@ func (all locks) apply(by life, r request) (after locks, answer request) {
 	case r.Op == opLock && i >= 0:
 		return all, r.answer(busy)
 	}
-	taken := lock{by, r.Owner, r.PID, r.Start, r.End, r.Exclusive}
+	taken := lock{by, r.Owner, r.PID, r.Start, r.End, r.Exclusive, uid}
 	for _, l := range all {
 		switch {
 		case own(l) && r.Op == opLock && l.Exclusive == r.Exclusive && l.Start <= r.End+1 && r.Start <= l.End+1:
@@ -95,17 +107,17 @@ func (all locks) apply(by life, r request) (after locks, answer request) {
 			after = append(after, l)
 		default:
 			if l.Start < r.Start {
-				after = append(after, lock{by, l.Owner, l.PID, l.Start, r.Start - 1, l.Exclusive})
+				after = append(after, lock{by, l.Owner, l.PID, l.Start, r.Start - 1, l.Exclusive, l.UID})
 			}
 			if l.End > r.End {
-				after = append(after, lock{by, l.Owner, l.PID, r.End + 1, l.End, l.Exclusive})
+				after = append(after, lock{by, l.Owner, l.PID, r.End + 1, l.End, l.Exclusive, l.UID})
 			}
 		}
 	}
 	if r.Op == opLock {
 		after = append(after, taken)
 	}
-	if len(after) > maxLocks {
+	if !all.allows(uid, len(after)-len(all)) {
 		return all, r.answer(noRoom)
 	}
 	return after, r.answer(0)

@@ -180,15 +180,36 @@ func TestLockOfADeadNode(t *testing.T) {
 	}
 }
 
+// TestRangeShares: a user who locks ranges until that fails leaves some for another user and for root.
+func TestRangeShares(t *testing.T) {
+	var all locks
+	for _, uid := range []uint32{5001, 5002, 0} {
+		before := len(all)
+		for answer := (request{}); answer.Result != noRoom; {
+			at := 4 * uint64(len(all))
+			all, answer = all.apply(life{}, uid, request{Op: opLock, Owner: uint64(uid), Start: at, End: at + 2})
+		}
+		if got := len(all) - before; got < maxLocks/16 {
+			t.Errorf("user %d got %d ranges", uid, got)
+		}
+		if _, a := all.apply(life{}, 5001, request{Op: opUnlock, Owner: 5001, Start: 1, End: 1}); a.Result != noRoom {
+			t.Errorf("splitting a range beyond the share: %d", a.Result)
+		}
+	}
+	if _, a := all.apply(life{}, 5001, request{Op: opUnlock, Owner: 5001, End: 2}); a.Result != 0 {
+		t.Errorf("unlocking a range: %d", a.Result)
+	}
+}
+
 func TestLimits(t *testing.T) {
 	var all locks
 	for i := range uint64(maxLocks) {
 		all = append(all, lock{Start: 2 * i, End: 2 * i})
 	}
-	if _, a := all.apply(life{}, request{Op: opLock, Owner: 1}); a.Result != noRoom {
+	if _, a := all.apply(life{}, 0, request{Op: opLock, Owner: 1}); a.Result != noRoom {
 		t.Errorf("one lock too many: %d", a.Result)
 	}
-	if after, _ := all.apply(life{}, request{Op: opLock, Start: 1, End: 1}); len(after) != maxLocks-1 {
+	if after, _ := all.apply(life{}, 0, request{Op: opLock, Start: 1, End: 1}); len(after) != maxLocks-1 {
 		t.Errorf("a lock that joins two leaves %d", len(after))
 	}
 	q, results := make(queue, 2*slotSize), []int32{}
@@ -209,8 +230,8 @@ func FuzzRequest(f *testing.F) {
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := decode(slices.Concat(b, make([]byte, requestSize)))
-		once, first := locks{{End: 9}, {Owner: 1, Start: 8, End: 20}}.apply(life{}, r)
-		if twice, second := once.apply(life{}, r); !slices.Equal(once, twice) || first != second {
+		once, first := locks{{End: 9}, {Owner: 1, Start: 8, End: 20}}.apply(life{}, 0, r)
+		if twice, second := once.apply(life{}, 0, r); !slices.Equal(once, twice) || first != second {
 			t.Errorf("%+v: %v, then %v", r, once, twice)
 		}
 	})

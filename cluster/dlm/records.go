@@ -109,12 +109,13 @@ func (r *records) held(key string) (locks, error) {
 // try carries out a request for a POSIX lock. It goes round again only when another node has got on.
 func (r *records) try(ctx context.Context, by life, req request) (request, error) {
 	key := fmt.Sprintf("%s%08x/%d", locksPrefix, req.Space, req.Inode)
+	uid := userOf(req.PID)
 	for {
 		before, err := r.held(key)
 		if err != nil {
 			return req, err
 		}
-		after, answer := before.apply(by, req)
+		after, answer := before.apply(by, uid, req)
 		if slices.Equal(before, after) {
 			return answer, nil
 		}
