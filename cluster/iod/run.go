@@ -32,7 +32,9 @@ import (
 )
 
 const (
-	streamsPerPeer, callsPerConn = 4096, 8192
+	// callsPerConn exceeds the sum of the calls that users can keep open, which have their own shares: blocked IPC
+	// calls (7,168), watched processes (4,096), and lock waiters in /dev/shm (3,072, and as many interrupts).
+	streamsPerPeer, callsPerConn = 4096, 20480
 	// spareProcessors are for the goroutines that wait in the kernel, and keep one for some time.
 	spareProcessors = 6
 	reportTime      = 2 * time.Second

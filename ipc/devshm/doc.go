@@ -29,8 +29,8 @@
 // # Limits
 //
 // Creating more than 2^31 files since the tmpfs was mounted causes EOVERFLOW. A request carries at most maxData bytes.
-// Exceeding maxWaiters blocked lock requests per file, or the limits of package lock, causes ENOLCK. Exceeding
-// a user's share of maxHeld files causes ENFILE.
+// Exceeding maxWaiters blocked lock requests per file, maxRemoteWaits, or the limits of package lock, causes ENOLCK.
+// Exceeding a user's share of maxHeld files causes ENFILE.
 //
 // The package must never access its own mount before Detach, follow a symbolic link in the tmpfs, or serve a
 // node-local file to another node. The caller's kernel checks permissions.

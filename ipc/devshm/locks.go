@@ -17,6 +17,10 @@ import (
 	"ssi/internal/sys"
 )
 
+// maxRemoteWaits and maxRemoteWaitsUser limit the blocking requests for locks on other nodes. Each occupies one of the
+// calls to its node, which all users share.
+const maxRemoteWaits, maxRemoteWaitsUser = 3072, 1024
+
 // lock answers Getlk, Setlk and Setlkw.
 func (q request) lock() error {
 	if q.s.locks == nil {
@@ -149,6 +153,10 @@ func (q request) sendLock(interrupted context.Context, op fuse.Op, l lock.Lock) 
 	}
 	q.Detach()
 	if op == fuse.Setlkw {
+		if !q.s.remoteWaits.Take(q.UID, maxRemoteWaits, maxRemoteWaitsUser) {
+			return nil, unix.ENOLCK
+		}
+		defer q.s.remoteWaits.Give(q.UID)
 		defer q.forwardInterrupt(interrupted)()
 	}
 	for {

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
+	"ssi/internal/rate"
 	"ssi/ipc/dsm"
 	"ssi/ipc/names"
 )
@@ -54,7 +55,8 @@ type Server struct {
 	changed  chan string   // names that other nodes have changed
 	notifies chan struct{} // of capacity 1: resized has grown
 
-	duplicates duplicates
+	duplicates  duplicates
+	remoteWaits rate.Quota
 
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners

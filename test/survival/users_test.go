@@ -3,6 +3,7 @@ package survival_test
 import (
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -60,4 +61,28 @@ for uid, least in (5001, 1024), (5002, 200), (0, 96):
     os.seteuid(0), os.seteuid(uid)
     while served(): pass
     print(len(held) - before > least)'`, "^True\nTrue\nTrue\n$")
+}
+
+// TestLockWaiterShares: a user's waiters for locks on another node, each of which occupies a call to that node, leave
+// room for another user and for root.
+func TestLockWaiterShares(t *testing.T) {
+	testkit.Long(t, "a thousand threads, which would starve parallel labs")
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.Script(2, "touch /dev/shm/file")
+	c.Expect(nil, `/usr/bin/python3 -uc '
+import _thread, errno, fcntl, os, queue
+fd, results = os.open("/dev/shm/file", os.O_RDWR), queue.SimpleQueue()
+def lock(byte):
+    try: fcntl.lockf(fd, fcntl.LOCK_EX, 1, byte); results.put("ok")
+    except OSError as e: results.put(errno.errorcode[e.errno])
+fcntl.lockf(fd, fcntl.LOCK_EX, 1)
+full, tell = os.pipe()
+if not os.fork():
+    os.setuid(5001)
+    for _ in range(1025): _thread.start_new_thread(lock, (0,))
+    print(results.get(timeout=60)), os.close(tell)
+    print({results.get() for _ in range(1024)}), os._exit(0)
+os.close(tell), os.read(full, 1)
+for uid in 5002, 0: os.seteuid(uid), lock(1), print(results.get())
+os.close(fd), os.wait()'`, `^ENOLCK\nok\nok\n\{'ok'\}\n$`)
 }
