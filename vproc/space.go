@@ -152,7 +152,7 @@ func Open(c Config) (s *Space, err error) {
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
-		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal, Helper: isHelper,
+		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal, Helper: isHelper, Spread: where.Spread,
 		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
 	}); err != nil {
 		return nil, err
@@ -174,7 +174,7 @@ func Open(c Config) (s *Space, err error) {
 		Mounts: s.usersMounts, Log: c.Log}, t)
 	relay := procfs.NewRelay(&procSource{peers: peers{c.Cluster}, locations: where, programs: s.programs, cfs: c.CFS,
 		sysv: c.SysV}, c.Log)
-	relay.Locks = s.locks.File
+	relay.Locks, relay.Contact = s.locks.File, c.Cluster.Barrier
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Until it serves, this node does not know the other nodes, and the mount daemon would conclude that they are

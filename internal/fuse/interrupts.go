@@ -17,7 +17,11 @@ type interrupts struct {
 func (i *interrupts) add(id uint64, cancel context.CancelFunc) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.waiting[id] = cancel
+	if earlier := i.waiting[id]; earlier != nil { // the request is being handled again
+		i.waiting[id] = func() { earlier(); cancel() }
+	} else {
+		i.waiting[id] = cancel
+	}
 	if slices.Contains(i.early[:], id) {
 		cancel()
 	}

@@ -21,10 +21,10 @@ func TestFencedView(t *testing.T) {
 	go func() {
 		defer close(shell) // also when login ends the test
 		shell <- c.RunLogin(3, "", "sh", "-c", `
-			look() { echo $1: $(ps -o comm= -p $$) $(ps -o comm= -p $0) $(pgrep -xf 'sleep 7203' | wc -l) $(ssi ps -C sleep -o pid= 2>&1 | wc -w); }
+			look() { echo $1: $(ps -o comm= -p $$) $($2 ps -o comm= -p $0) $(pgrep -xf 'sleep 7203' | wc -l) $(ssi ps -C sleep -o pid= 2>&1 | wc -w); }
 			await() { until test -e $1; do sleep 0.02; done; }
 			until ps -p $0 >/dev/null; do :; done; look before
-			touch /run/looked; await /run/fenced; look fenced
+			touch /run/looked; await /run/fenced; look fenced "timeout --foreground -s KILL 1"
 			touch /run/told; await /run/healed; until ps -p $0 >/dev/null; do :; done; look healed`, far)
 	}()
 	testkit.Eventually(c.T, "a first look", func() bool { _, status := c.Try(3, "test", "-e", "/run/looked"); return status == 0 })

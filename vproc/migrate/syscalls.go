@@ -187,7 +187,8 @@ func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	answer := make(chan unix.Errno, 2)
 	if !co.c.Go(func() {
 		err := errors.New("it keeps /proc/PID/goto open")
-		move := func() bool { err = co.migrate(co.lifetime, &source{order: order}); return err == nil }
+		attempt := func() error { return co.migrate(co.lifetime, &source{order: order}) }
+		move := func() bool { err = co.ThroughOutages(co.lifetime, to, 0, attempt); return err == nil }
 		if hasGoto(pid) {
 			answer <- 0
 			poll.Until(co.lifetime, gotoTimeout, func() bool { return !hasGoto(pid) && move() })

@@ -12,7 +12,7 @@ import (
 // them before they say anything, and a stopped one says nothing.
 func Open(self id.Node, dir string) (*Table, error) {
 	t := New(self)
-	t.kept.Dir = dir
+	t.kept.Dir, t.groups = dir, dir+".groups"
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
@@ -20,6 +20,7 @@ func Open(self id.Node, dir string) (*Table, error) {
 		_ = pidfd.Close()
 		if n, err := id.ParseNode(node); err == nil {
 			t.away[id.PID(pid)] = n
+			t.recordGroups(id.PID(pid)) // release e6d5524d does not
 		}
 	})
 }

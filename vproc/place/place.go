@@ -30,6 +30,9 @@ type Table struct {
 	self id.Node
 	kept proc.Notes // surrogates, with their nodes; may be none
 
+	groups     string // the file of groups.go; may be empty
+	groupsLost bool   // a write to it has failed; guarded by mu
+
 	mu       sync.RWMutex
 	away     map[id.PID]id.Node // surrogates of this node, and where what they stand for lives
 	here     map[id.PID]bool    // processes that live here for surrogates of other nodes
@@ -80,6 +83,7 @@ func (t *Table) Away(pid id.PID, node id.Node) {
 	}
 	t.away[pid] = node
 	t.keep(pid, node)
+	t.recordGroups(pid)
 	t.changed()
 }
 

@@ -211,7 +211,9 @@ func (t *tree) answer(ctx context.Context, r *fuse.Request, n uint64, q *questio
 	s := &answer{node: n, asker: w, at: time.Now()} // before home is asked: what changes meanwhile is newer
 	also := t.others(w)
 	rep, e := t.fetch(ctx, q.node, q.request(c, also))
-	if e != 0 {
+	if e == errOutage {
+		return nil, e
+	} else if e != 0 {
 		if split(n).kind == kindInfo { // better what the cluster was than nothing
 			if last := t.answers.restore(w); last != nil {
 				return last, 0
@@ -261,7 +263,7 @@ func (q *question) request(c *Caller, also []int32) *FetchRequest {
 	return &FetchRequest{Caller: c, Pid: int32(q.pid), Path: q.path, What: q.what, Also: also}
 }
 
-func (t *tree) fetch(ctx context.Context, n id.Node, req *FetchRequest) (*FetchReply, unix.Errno) {
+func (t *tree) fetchOnce(ctx context.Context, n id.Node, req *FetchRequest) (*FetchReply, unix.Errno) {
 	ask, cancel := context.WithTimeout(ctx, fetchWait)
 	defer cancel()
 	rep, err := t.peers.Fetch(ask, n, req)

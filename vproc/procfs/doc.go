@@ -53,9 +53,9 @@
 //   - The cache is refreshed twice a second until 10 s after the last access to a remote process. The kernel's
 //     attribute timeout is also 10 s, so its cached attributes expire by the time refreshing stops.
 //   - A node's entries are removed as soon as it is no longer UP. While this node is fenced, all remote entries are
-//     removed and no queries are sent.
+//     removed and no queries are sent. Listings omit them, and access by name waits (outage.go).
 //   - Looking up an unknown PID queries its home node, with the same timeouts.
-//   - A remote file read may take 3 s. The same thread gets the cached result for 100 ms. environ, which ps(1) reads
+//   - A remote file read may take 6 s. The same thread gets the cached result for 100 ms. environ, which ps(1) reads
 //     for every process, is fetched again when the process changes or after a minute, for up to 256 processes per
 //     query.
 //   - When a program such as ps(1) iterates over local processes, the listing includes their lookup results, which the
@@ -88,6 +88,7 @@
 // # Limits
 //
 //	maxSlow, maxSlowUser         requests that query other nodes, in total and per user; further ones get EAGAIN
+//	maxPostponed                 requests that wait for the end of an outage; further ones get EAGAIN
 //	maxCmdline                   bytes of a command line in the table
 //	maxProcesses                 processes per node
 //	maxFile                      bytes of a fetched file

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -145,11 +146,18 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 	slow := r.Node == rootID && len(t.table.nodes()) > 0 ||
 		i.kind == kindFar && i.rest == farProc || i.kind == kindRemote && i.file() != fileDir
 	do := func(ctx context.Context) {
+		began := time.Now()
 		partial := slow && r.Node == rootID && !t.localOnly(r) && !t.fresh.enumerate(t.table.nodes()...)
 		items, e := t.list(ctx, r, i)
 		if e != 0 {
-			r.Error(e)
+			t.fail(r, e)
 			return
+		}
+		if partial && t.lostContact(began) { // ps(1) would wait for the first of these processes
+			items = slices.DeleteFunc(items, func(one item) bool {
+				i := split(one.node)
+				return i.kind == kindRemote && t.table.suspended(i.node)
+			})
 		}
 		f(&listing{node: r.Node, partial: partial,
 			items: append([]item{{1, ".", r.Node, unix.S_IFDIR}, {2, "..", 0, unix.S_IFDIR}}, items...)})
@@ -344,6 +352,9 @@ func (t *tree) listRoot(localOnly bool) ([]item, unix.Errno) {
 // listFar is the names in the procfs of another node.
 func (t *tree) listFar(ctx context.Context, r *fuse.Request, n id.Node) ([]item, unix.Errno) {
 	if !t.fresh.enumerate(n) {
+		if t.lostContact(time.Now()) {
+			return nil, errOutage
+		}
 		return nil, unix.ETIMEDOUT
 	}
 	if _, up := t.table.up(n); !up {

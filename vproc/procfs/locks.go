@@ -17,8 +17,9 @@ const (
 	locksPlace = id.Node(len(sysvFiles) + 1)
 )
 
-func (t *tree) newLocksID() uint64 {
-	return ident{kind: kindInfo, node: locksPlace, pid: id.PID(t.sysvSerial.Add(1) % (1 << pidBits))}.number()
+// newInfoID returns an ID of kindInfo for a single lookup.
+func (t *tree) newInfoID(place id.Node) uint64 {
+	return ident{kind: kindInfo, node: place, pid: id.PID(t.sysvSerial.Add(1) % (1 << pidBits))}.number()
 }
 
 func (t *tree) locksFile(n uint64, i ident) object {

@@ -40,7 +40,7 @@ func (t *tree) lookup(r *fuse.Request) {
 		r.Entry(&fuse.Entry{EntryTTL: attrTTL})
 		t.fresh.looked()
 	case !ok:
-		r.Error(unix.ENOENT)
+		t.fail(r, unix.ENOENT)
 	default:
 		t.found(r, n)
 	}
@@ -115,7 +115,7 @@ func (t *tree) found(r *fuse.Request, n uint64) {
 	t.answers.expire(n)
 	o, ok := t.object(n)
 	if !ok {
-		r.Error(unix.ENOENT)
+		t.fail(r, unix.ENOENT)
 		return
 	}
 	i := split(n)
@@ -137,7 +137,7 @@ func (t *tree) found(r *fuse.Request, n uint64) {
 		ask := &question{node: i.node, pid: i.pid, path: "task/" + pidName(tid) + "/comm", stranger: true}
 		t.wait(r, func(ctx context.Context) {
 			if _, e := t.answer(ctx, r, i.thread(tid, taskComm), ask); e != 0 {
-				r.Error(e)
+				t.fail(r, e)
 				return
 			}
 			t.entry(r, n, &o)
@@ -166,7 +166,7 @@ func (t *tree) foundThere(r *fuse.Request, n uint64, o *object, a *answer, e uni
 		}
 	}
 	if e != 0 {
-		r.Error(e)
+		t.fail(r, e)
 		return
 	}
 	t.entry(r, n, o)
@@ -189,7 +189,7 @@ func (t *tree) lookupRoot(r *fuse.Request) {
 	case r.Name == sysvName && !t.bound[r.Name] && t.sharesIPC(r.PID):
 		t.found(r, sysvID)
 	case r.Name == locksName && t.table.itself() != 0:
-		t.found(r, t.newLocksID())
+		t.found(r, t.newInfoID(locksPlace))
 	case fixedName(r.Name) != 0:
 		t.found(r, fixedName(r.Name))
 	default:
@@ -223,7 +223,12 @@ func fixedName(name string) uint64 {
 // lookupPID answers which process a PID is. What is known and fresh enough, and what
 // is local, is told at once; else its node is asked.
 func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
+	unsure := t.unsure(pid) // first, because the outage may end
 	n, node := t.process(pid)
+	if n == 0 && unsure {
+		t.postpone(r)
+		return
+	}
 	surrogate := false
 	switch lives := t.table.lives(pid); {
 	case n == 0:
@@ -249,12 +254,18 @@ func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 	}
 }
 
+// unsure reports whether an outage may hide the process of a PID.
+func (t *tree) unsure(pid id.PID) bool { return t.foreign(pid) && t.table.suspended(anyNode) }
+
 // lookupUnknown answers the lookup of a remote PID that is not in the table. The process may be new, or live on
 // another node than its home. If a node that may have it does not answer, the result is ETIMEDOUT, never ENOENT.
 // Thread IDs of other nodes are not found.
 func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
 	rep, e := t.ask(t.ctx, r, &question{node: pid.Home(), pid: pid, path: "status", stranger: true})
-	if e == 0 && string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) {
+	if e == errOutage {
+		t.postpone(r)
+		return
+	} else if e == 0 && string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) {
 		r.Error(unix.ENOENT)
 		return
 	}
@@ -263,6 +274,10 @@ func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
 		complete := t.fresh.enumerate(nodes...)
 		if n, _ := t.process(pid); n != 0 || complete && last {
 			t.tellPID(r, pid, n)
+			return
+		}
+		if !complete && t.lostContact(time.Now()) {
+			t.postpone(r)
 			return
 		}
 		if !complete || retry.Pause(t.ctx, freshFor) != nil {
@@ -275,7 +290,7 @@ func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
 
 func (t *tree) tellPID(r *fuse.Request, pid id.PID, n uint64) {
 	if n == 0 {
-		r.Error(unix.ENOENT)
+		t.fail(r, unix.ENOENT)
 		return
 	}
 	here := n == localPID(pid) || t.traces(r, pid)

@@ -728,6 +728,7 @@ type Cluster struct {
 	Hidden        []int32                `protobuf:"varint,4,rep,packed,name=hidden,proto3" json:"hidden,omitempty"` // PIDs here that are no processes of anyone
 	Away          []*Moved               `protobuf:"bytes,5,rep,name=away,proto3" json:"away,omitempty"`             // PIDs of this node whose processes live elsewhere
 	Placed        []int32                `protobuf:"varint,6,rep,packed,name=placed,proto3" json:"placed,omitempty"` // PIDs of other nodes whose processes live here
+	Fenced        bool                   `protobuf:"varint,7,opt,name=fenced,proto3" json:"fenced,omitempty"`        // this node has no contact with the cluster; up is empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +803,13 @@ func (x *Cluster) GetPlaced() []int32 {
 		return x.Placed
 	}
 	return nil
+}
+
+func (x *Cluster) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
 }
 
 type Moved struct {
@@ -966,14 +974,15 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\x04poll\x18\x02 \x01(\v2\x1b.ssi.vproc.procfs.PollReplyR\x04poll\x122\n" +
 	"\x05fetch\x18\x03 \x01(\v2\x1c.ssi.vproc.procfs.FetchReplyR\x05fetch\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x123\n" +
-	"\acluster\x18\x05 \x01(\v2\x19.ssi.vproc.procfs.ClusterR\acluster\"\xb8\x01\n" +
+	"\acluster\x18\x05 \x01(\v2\x19.ssi.vproc.procfs.ClusterR\acluster\"\xd0\x01\n" +
 	"\aCluster\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x0e\n" +
 	"\x02up\x18\x02 \x03(\rR\x02up\x12,\n" +
 	"\x05files\x18\x03 \x03(\v2\x16.ssi.vproc.procfs.FileR\x05files\x12\x16\n" +
 	"\x06hidden\x18\x04 \x03(\x05R\x06hidden\x12+\n" +
 	"\x04away\x18\x05 \x03(\v2\x17.ssi.vproc.procfs.MovedR\x04away\x12\x16\n" +
-	"\x06placed\x18\x06 \x03(\x05R\x06placed\"-\n" +
+	"\x06placed\x18\x06 \x03(\x05R\x06placed\x12\x16\n" +
+	"\x06fenced\x18\a \x01(\bR\x06fenced\"-\n" +
 	"\x05Moved\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\"4\n" +

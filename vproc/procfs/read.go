@@ -20,18 +20,18 @@ func (t *tree) complete(r *fuse.Request, gone unix.Errno, f func(o *object)) {
 	}
 	switch {
 	case !ok:
-		r.Error(gone)
+		t.fail(r, gone)
 	case o.from == nil || o.from.what != What_READ:
 		f(&o)
 	default:
 		t.wait(r, func(ctx context.Context) {
 			_, e := t.answer(ctx, r, r.Node, o.from)
 			if e != 0 {
-				r.Error(e)
+				t.fail(r, e)
 				return
 			}
 			if o, ok = t.object(r.Node); !ok || o.from != nil {
-				r.Error(gone)
+				t.fail(r, gone)
 				return
 			}
 			f(&o)
@@ -72,7 +72,7 @@ func (t *tree) readlink(r *fuse.Request) {
 	case !ok && (split(r.Node).kind == kindRemote || split(r.Node).kind == kindFixed):
 		r.Error(unix.ESTALE) // it was told long ago, or by another version: the caller looks it up again
 	case !ok:
-		r.Error(unix.ENOENT)
+		t.fail(r, unix.ENOENT)
 	case o.err != 0:
 		r.Error(o.err)
 	case isSelf(split(r.Node)):
@@ -91,7 +91,7 @@ func (t *tree) readlink(r *fuse.Request) {
 				e = a.err
 			}
 			if e != 0 {
-				r.Error(e)
+				t.fail(r, e)
 				return
 			}
 			r.Data(a.data)

@@ -99,6 +99,8 @@ type Nodes interface {
 type Relay struct {
 	// Locks returns the content of /proc/locks. By default that is the kernel's file.
 	Locks func(context.Context) ([]byte, error)
+	// Contact, if set, returns nil once a quorum has answered.
+	Contact func(context.Context) error
 
 	nodes Nodes
 	log   *slog.Logger
@@ -138,7 +140,7 @@ func (y *Relay) watch() (news *Cluster, of newsOf, changed, turned, moved <-chan
 		news.Away = append(news.Away, &Moved{Pid: int32(pid), Node: uint32(n)})
 	}
 	if !serves {
-		news.Up = nil
+		news.Up, news.Fenced = nil, true
 	}
 	return news, newsOf{now, p, serves}, changed, turned, moved
 }
@@ -231,6 +233,12 @@ func (y *Relay) carry(ctx context.Context, q *Ask) *Tell {
 	var err error
 	serves, _ := y.nodes.Serves()
 	switch now, _ := y.nodes.Watch(); {
+	case q.GetFetch().GetPath() == contactPath:
+		ctx, cancel := context.WithTimeout(ctx, contactWait)
+		defer cancel()
+		if m.Fetch = (&FetchReply{}); !serves || y.Contact != nil && y.Contact(ctx) != nil {
+			m.Fetch.Errno = uint32(errOutage)
+		}
 	case uint32(n) == now.GetSelf() && q.GetFetch().GetPath() == infoPath+locksName:
 		m.Fetch = &FetchReply{}
 		if m.Fetch.Data, err = y.Locks(ctx); proto.Size(m) > maxFrame {

@@ -224,6 +224,9 @@ func newServer(log *slog.Logger, conn *fuse.Conn, real *os.File, boot int64, bou
 	s.news = news
 	s.link = NewLink(log, dial, func(c *Cluster) {
 		s.tree.tell(s.table.setCluster(c)) // only names go: it does not wait
+		if !c.GetFenced() && s.table.suspended(anyNode) {
+			s.fresh.looked() // open files need their processes in the table again
+		}
 		first()
 	})
 	requests, cancel := context.WithCancel(s.ctx)
@@ -251,7 +254,7 @@ func (s *server) run(takeover bool, served, gone func() error) error {
 		}
 	}
 	done := make(chan error, 1)
-	go func() { done <- s.conn.Serve(readers, maxSlow, s.tree.handle) }()
+	go func() { done <- s.conn.Serve(readers, maxSlow+maxPostponed, s.tree.handle) }()
 	wg.Go(func() {
 		s.tree.release()
 		s.tree.forgetter(s.ctx, takeover)

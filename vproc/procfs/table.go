@@ -33,6 +33,7 @@ type peer struct {
 	at       uint64
 	boot     int64     // btime there
 	polled   time.Time // when the last poll of all processes that was answered began
+	heard    time.Time // when the last complete answer arrived
 	poll     *poll     // in progress
 	next     *poll     // to be made after it
 	missed   time.Time // when the last poll failed; zero if it was answered
@@ -62,6 +63,8 @@ type Table struct {
 	away   map[id.PID]id.Node // PIDs of this node: where their processes live
 	placed map[id.PID]bool    // PIDs of others: their processes live here
 	info   []string           // the names in /proc/cluster
+	fenced bool
+	lapsed time.Time // when this node was last known to be in an outage
 }
 
 func newTable(boot int64) *Table {
@@ -86,6 +89,10 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.self = id.Node(c.GetSelf())
+	if t.fenced {
+		t.lapsed = time.Now()
+	}
+	t.fenced = c.GetFenced()
 	for n, p := range t.peers {
 		if slices.Contains(c.GetUp(), uint32(n)) {
 			continue
@@ -173,6 +180,7 @@ func (t *Table) apply(n id.Node, rep *PollReply, began time.Time) (s stale) {
 	if rep.GetMore() {
 		return s
 	}
+	p.heard = now
 	if rep.GetAll() {
 		p.polled = began
 	}

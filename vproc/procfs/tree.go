@@ -45,7 +45,8 @@ type tree struct {
 	wg         sync.WaitGroup
 	ctx        context.Context // of the requests that wait
 
-	slow rate.Quota // requests that wait, by user
+	slow      rate.Quota // requests that wait, by user
+	postponed rate.Quota // requests that wait for the end of an outage
 
 	mu        sync.Mutex
 	statics   map[uint64]string // names of kindStatic
@@ -71,6 +72,10 @@ func newTree(ctx context.Context, conn *fuse.Conn, table *Table, peers Peers, re
 
 // handle answers a request, or leaves that to a goroutine that wg counts.
 func (t *tree) handle(r *fuse.Request) {
+	if t.mustWait(r) {
+		t.postpone(r)
+		return
+	}
 	switch r.Op {
 	case fuse.Lookup:
 		t.lookup(r)

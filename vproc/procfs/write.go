@@ -25,7 +25,8 @@ func (t *tree) setattr(r *fuse.Request) {
 }
 
 // write has the node of a process write to one of its files, with one write(2) in the name of who writes.
-// It is not interrupted and not repeated: when the answer is lost, it is EIO, and nobody knows.
+// It is not interrupted and not repeated: when the answer is lost, it is EIO, and nobody knows. It therefore
+// checks for an outage first.
 func (t *tree) write(r *fuse.Request) {
 	i := split(r.Node)
 	here := isGoto(i)
@@ -41,6 +42,10 @@ func (t *tree) write(r *fuse.Request) {
 		return
 	}
 	t.wait(r, func(context.Context) {
+		if t.table.suspended(i.node) || t.lostContact(time.Now()) {
+			t.postpone(r)
+			return
+		}
 		if !here && t.table.on(i.node, i.pid) == nil {
 			r.Error(unix.ESRCH)
 			return
@@ -48,7 +53,7 @@ func (t *tree) write(r *fuse.Request) {
 		name := files[i.file()].name
 		req := &FetchRequest{Caller: t.lookAtCaller(r, 1<<unix.CAP_SYS_PTRACE|writers&t.ids.caps), Pid: int32(i.pid),
 			Path: name, What: What_WRITE, Data: r.Input}
-		rep, e := t.fetch(t.ctx, i.node, req)
+		rep, e := t.fetchOnce(t.ctx, i.node, req)
 		t.answers.forget(i.node, i.pid, name)
 		switch n := int(rep.GetWritten()); {
 		case e != 0:

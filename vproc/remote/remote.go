@@ -50,6 +50,8 @@ type Config struct {
 	// something here (its surrogate) holds its number. ok is false for all others. It is
 	// asked for nearly each call and must not wait.
 	Lives func(pid id.PID) (n id.Node, ok bool)
+	// Spread, if set, reports whether a process group that was created here may have members on other nodes.
+	Spread func(group id.PID) bool
 	// Forsaken, if set, is asked when a process is not where it lives: true means that only its surrogate
 	// here is left, which gets what is sent to it from now on.
 	Forsaken func(pid id.PID) bool
