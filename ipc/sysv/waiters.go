@@ -17,8 +17,9 @@ import (
 	"ssi/internal/retry"
 )
 
-// countTime is how long GETNCNT and GETZCNT wait for calls that are on their way, before they fail.
-const countTime = 5 * time.Second
+// countTime is how long GETNCNT and GETZCNT wait for calls that are on their way, before they fail. It must be
+// longer than any lease, because only fencing reveals an outage.
+const countTime = 30 * time.Second
 
 // waiters is the calls of other nodes that are to wait for a semaphore here.
 type waiters struct {

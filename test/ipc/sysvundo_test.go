@@ -23,13 +23,17 @@ for _ in sys.stdin: print(values(s, 1))`)+"; ask; migrate 3 $P 2>&1 | grep -o SE
 		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
 }
 
-// sysvFrozenNode checks that lists and counts fail instead of leaving out a node that does not answer.
+// sysvFrozenNode checks that lists and counts wait instead of leaving out a node that does not answer.
 func sysvFrozenNode(c *harness.Cluster) {
 	s := c.Script(1, "ipcmk -S 1 | tr -dc 0-9")
 	iod := c.Script(3, "localview pgrep -P 1 -xf 'ssi iod'")
+	far := c.Script(3, "ipcmk -S 1 | tr -dc 0-9")
 	c.Must(3, "kill", "-STOP", iod)
-	c.Expect(nil, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`)+" & cat /proc/sysvipc/sem 2>/dev/null; wait", "^EIO\n$")
+	c.StartJob(1, "count", withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`))
+	c.StartJob(1, "list", "grep -cw "+far+" /proc/sysvipc/sem")
+	c.Expect(nil, "timeout 4 cat /proc/sysvipc/msg || echo $?; cat /run/count /run/list", "^124\n$")
 	c.Must(3, "kill", "-CONT", iod)
+	c.ExpectEqual("waiters and sets", c.WaitJob(1, "count")+" "+c.WaitJob(1, "list"), "0 1")
 	c.Script(1, "ipcrm -a")
 }
 
