@@ -19,8 +19,12 @@ import (
 // and that no node was declared dead.
 func startConnections(c *harness.Cluster, more ...string) (finish func()) {
 	kinds := []string{"command", "nested", "migrated", "tcp", "unix", "memory", "file", "sysv", "mqueue"}
-	kinds = append(kinds, more...)
 	c.Install("outage.py")
+	return startKinds(c, append(kinds, more...)...)
+}
+
+// startKinds is like startConnections, but runs only the given kinds. outage.py must be installed.
+func startKinds(c *harness.Cluster, kinds ...string) (finish func()) {
 	before := len(c.History(1))
 	for _, kind := range kinds {
 		c.StartJob(2, kind, "python3 /srv/outage.py "+kind)
@@ -53,7 +57,8 @@ func TestOutage(t *testing.T) {
 			c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
 			finish := startConnections(c, "keys", "attach", "queue_names", "shm_names", "append", "shm_lock", "kill",
 				"kill_group", "getncnt", "getncnt_remote", "setall", "sem_info", "undo", "connect_abstract",
-				"connect_path", "open_fifo", "open_device", "starting", "migrating")
+				"connect_path", "open_fifo", "open_device", "starting", "migrating", "kill_leftover", "proc_fetched",
+				"proc_sysvipc")
 			isolate(c, 1)
 			isolate(c, 2)
 			testkit.Must(t, retry.Pause(t.Context(), length))

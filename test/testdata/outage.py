@@ -216,6 +216,23 @@ def kill_group() -> None:
     count_signals(lambda _: os.kill(0, signal.SIGRTMIN))
 
 
+def kill_leftover() -> None:
+    """The remote member of the group has outlived its command, so the group has no surrogate."""
+    os.setpgid(0, 0)
+    signal.signal(signal.SIGRTMIN, signal.SIG_IGN)
+    pid = int(python("""import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN, signal.SIGUSR1])
+os.mkfifo("/run/signals")
+if pid := os.fork(): print(pid), os._exit(0)
+os.closerange(0, 3), signal.sigwait([signal.SIGUSR1])
+with open("/run/signals", "w") as f:
+    print(len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None))), file=f)""").communicate()[0])
+    for n in rounds():
+        os.kill(0, signal.SIGRTMIN)
+    os.kill(pid, signal.SIGUSR1)
+    assert int(subprocess.check_output(["onnode", "3", "cat", "/run/signals"])) == n + 1
+
+
 def repeat(action: Callable[[], object]) -> None:
     for _ in rounds():
         action()
@@ -295,6 +312,28 @@ def open_device() -> None:
     p.kill()
 
 
+def read_remote(name: str) -> None:
+    pid = int(subprocess.check_output(["onnode", "3", "sh", "-c", "setsid sleep 9999 <&- >&- 2>&- & echo $!"]))
+    for _ in rounds():
+        with open(f"/proc/{pid}/{name}") as f:
+            assert f.read()
+
+
+def proc_cached() -> None:
+    read_remote("stat")
+
+
+def proc_fetched() -> None:
+    read_remote("limits")
+
+
+def proc_sysvipc() -> None:
+    q = on_node_1("libc.msgget(0, 0o600)")
+    for _ in rounds():
+        with open("/proc/sysvipc/msg") as f:
+            assert str(q) in f.read().split()
+
+
 def starting() -> None:
     repeat(lambda: subprocess.run(["onnode", "3", "onnode", "1", "true"], check=True))
 
@@ -308,6 +347,6 @@ def migrating() -> None:
 KINDS = (command, nested, migrated, tcp, unix, memory, file, sysv, mqueue,
          keys, attach, queue_names, shm_names, append, shm_lock, kill, kill_group,
          getncnt, getncnt_remote, setall, sem_info, undo, connect_abstract, connect_path, open_fifo, open_device,
-         starting, migrating)
+         starting, migrating, kill_leftover, proc_cached, proc_fetched, proc_sysvipc)
 {f.__name__: f for f in KINDS}[sys.argv[1]]()
 print("ok")
