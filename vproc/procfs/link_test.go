@@ -221,7 +221,7 @@ func FuzzFrame(f *testing.F) {
 		}
 		tab := newTable(0)
 		tab.setCluster(newCluster(1, 2))
-		tab.apply(2, m.GetPoll(), time.Now())
+		tab.apply(2, tab.peers[2], m.GetPoll(), time.Now())
 		for _, q := range tab.list() {
 			if q.node != 2 || q.pid.Home() == 0 || q.files[fileStat] == nil {
 				t.Errorf("%+v", q)
@@ -319,6 +319,23 @@ func TestRefreshFar(t *testing.T) {
 	time.AfterFunc(100*time.Millisecond, func() { tab.setCluster(newCluster(1)) })
 	if !r.enumerate(3) {
 		t.Error("a listing fails although the silent node has left")
+	}
+}
+
+// The reply to a poll from before an outage lists changes to entries that the table has dropped.
+func TestReplyAfterOutage(t *testing.T) {
+	answer := make(chan struct{})
+	peers := &fakePeers{polls: map[id.Node]int{}, slow: map[id.Node]chan struct{}{3: answer}}
+	tab := newTable(0)
+	tab.setCluster(newCluster(1, 3))
+	r := newRefresher(t.Context(), tab, peers, func(stale) {})
+	r.start(3, time.Now(), false)
+	tab.setCluster(&Cluster{Self: 1, Fenced: true})
+	tab.setCluster(newCluster(1, 3))
+	close(answer)
+	r.wg.Wait()
+	if tab.peers[3].instance != 0 {
+		t.Error("the next poll would not ask for all processes")
 	}
 }
 

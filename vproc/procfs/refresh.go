@@ -167,8 +167,8 @@ func (r *refresher) all(n id.Node, p *peer, began time.Time, quick bool) error {
 			continue
 		}
 		rep.All = rep.GetAll() || !quick
-		r.tell(r.table.apply(n, rep, began))
-		if !rep.GetMore() {
+		r.tell(r.table.apply(n, p, rep, began))
+		if !rep.GetMore() || p.left.Err() != nil {
 			return nil
 		}
 	}

@@ -143,12 +143,11 @@ func pidSet(list []int32) map[id.PID]bool {
 	return set
 }
 
-// apply takes over the answer of node n to a poll that began at the time began.
-func (t *Table) apply(n id.Node, rep *PollReply, began time.Time) (s stale) {
+// apply takes over the answer of node n to a poll of p that began at the time began.
+func (t *Table) apply(n id.Node, p *peer, rep *PollReply, began time.Time) (s stale) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.peers[n]
-	if p == nil { // it went meanwhile
+	if p == nil || p != t.peers[n] { // it left meanwhile; if it is back, it needs a full answer
 		return s
 	}
 	p.instance, p.at, p.boot = rep.GetInstance(), rep.GetAt(), rep.GetBoot()

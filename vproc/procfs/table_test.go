@@ -35,7 +35,7 @@ func TestTable(t *testing.T) {
 	tab.setCluster(newCluster(1, 2, 3))
 	apply := func(n id.Node, rep *PollReply, changed, gone []int) {
 		t.Helper()
-		s := tab.apply(n, rep, time.Now())
+		s := tab.apply(n, tab.peers[n], rep, time.Now())
 		var c []*process
 		for _, one := range s.changed {
 			c = append(c, one.process)
@@ -132,16 +132,16 @@ func TestChangedFiles(t *testing.T) {
 	tab := newTable(0)
 	tab.setCluster(newCluster(1, 2))
 	m := message(two, "a")
-	tab.apply(2, &PollReply{Instance: 1, At: 1, Full: true, Processes: []*Process{m}}, time.Now())
+	tab.apply(2, tab.peers[2], &PollReply{Instance: 1, At: 1, Full: true, Processes: []*Process{m}}, time.Now())
 	before := tab.find(two).changed
 	n := message(two, "a")
 	n.Status = []byte("Name:\ta\nPPid:\t1\nThreads:\t2\n")
-	s := tab.apply(2, &PollReply{Instance: 1, At: 2, Processes: []*Process{n}}, time.Now())
+	s := tab.apply(2, tab.peers[2], &PollReply{Instance: 1, At: 2, Processes: []*Process{n}}, time.Now())
 	if len(s.changed) != 1 || s.changed[0].files != [filePushed]bool{fileStatus: true} || !tab.find(two).changed.After(before) {
 		t.Errorf("%+v", s.changed)
 	}
 	n.Uid = 7
-	s = tab.apply(2, &PollReply{Instance: 1, At: 3, Processes: []*Process{n}}, time.Now())
+	s = tab.apply(2, tab.peers[2], &PollReply{Instance: 1, At: 3, Processes: []*Process{n}}, time.Now())
 	if len(s.changed) != 1 || !s.changed[0].files[fileDir] || !s.changed[0].files[fileStat] {
 		t.Errorf("another user: %+v", s.changed)
 	}
@@ -155,7 +155,7 @@ func TestTableLimit(t *testing.T) {
 	for i := range maxProcesses + 10 {
 		rep.Processes = append(rep.Processes, &Process{Pid: int32(two + i), Stat: line(two+i, strconv.Itoa(i), statNumbers(1, 0, 0, -1, 1, 100)...)})
 	}
-	tab.apply(2, rep, time.Now())
+	tab.apply(2, tab.peers[2], rep, time.Now())
 	if n := len(tab.list()); n > maxProcesses {
 		t.Errorf("%d processes of one node", n)
 	}
