@@ -212,7 +212,7 @@ func (t *tree) answer(ctx context.Context, r *fuse.Request, n uint64, q *questio
 	also := t.others(w)
 	rep, e := t.fetch(ctx, q.node, q.request(c, also))
 	if e == errOutage {
-		return nil, e
+		return nil, errOutage
 	} else if e != 0 {
 		if split(n).kind == kindInfo { // better what the cluster was than nothing
 			if last := t.answers.restore(w); last != nil {
