@@ -51,11 +51,25 @@ func pathCalls(nr uint64, i386 bool) (c pathCall, ok bool) {
 	return pathCall{}, false
 }
 
+// syscallOf returns /proc/TID/syscall of the caller of r.
+func (t *tree) syscallOf(r *fuse.Request) []byte {
+	buf := make([]byte, 256)
+	return asleep(func() []byte { return buf[:t.threads.call(t.real, r.PID, buf)] }, time.Sleep)
+}
+
+// openFlags returns the flags of the open or openat call that caused r, or 0.
+func (t *tree) openFlags(r *fuse.Request) uint64 {
+	call := proc.ParseSyscall(t.syscallOf(r))
+	if c, ok := pathCalls(uint64(call.Nr), call.SP>>32 == 0); ok && c.stop == unix.O_NOFOLLOW {
+		return call.Args[c.flags]
+	}
+	return 0
+}
+
 // stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of
 // our own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
 func (t *tree) stops(r *fuse.Request, name string) bool {
-	buf := make([]byte, 256)
-	at, link := wantsLink(asleep(func() []byte { return buf[:t.threads.call(t.real, r.PID, buf)] }, time.Sleep))
+	at, link := wantsLink(t.syscallOf(r))
 	if at == 0 {
 		return false
 	}

@@ -31,6 +31,7 @@ type item struct {
 // listing is a directory as it was when it was listed.
 type listing struct {
 	node    uint64
+	reader  uint32 // the thread that listed it
 	items   []item
 	begun   bool // somebody read its beginning: who goes back there wants to see it anew
 	partial bool // a node did not answer, so reading past the last item fails
@@ -72,6 +73,18 @@ func (l *listings) drop(handle uint64) {
 	if len(l.order) > 0 && l.order[len(l.order)-1] == handle {
 		l.order = l.order[:len(l.order)-1]
 	}
+}
+
+// scans reports whether a thread has an open listing of /proc.
+func (l *listings) scans(tid uint32) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, d := range l.open {
+		if d.node == rootID && d.reader == tid {
+			return true
+		}
+	}
+	return false
 }
 
 // get is the listing to read from at an offset, if there is one.
@@ -153,13 +166,13 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 			t.fail(r, e)
 			return
 		}
-		if partial && t.lostContact(began) { // ps(1) would wait for the first of these processes
+		if partial && t.lostContact(began) { // reading these processes would wait or fail
 			items = slices.DeleteFunc(items, func(one item) bool {
 				i := split(one.node)
 				return i.kind == kindRemote && t.table.suspended(i.node)
 			})
 		}
-		f(&listing{node: r.Node, partial: partial,
+		f(&listing{node: r.Node, reader: r.PID, partial: partial,
 			items: append([]item{{1, ".", r.Node, unix.S_IFDIR}, {2, "..", 0, unix.S_IFDIR}}, items...)})
 	}
 	if slow {

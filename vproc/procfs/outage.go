@@ -53,11 +53,16 @@ func (t *Table) suspended(n id.Node) bool {
 	return false
 }
 
-// lostContact reports whether this node cannot reach a quorum, which it can tell before it is fenced. If so, it
-// suspends the nodes that have not answered since the given time.
-func (t *tree) lostContact(since time.Time) bool {
+// quorumSilent reports whether no quorum answers within contactWait, which shows an outage before this node is fenced.
+func (t *tree) quorumSilent() bool {
 	rep, _ := t.fetchOnce(t.ctx, t.table.itself(), &FetchRequest{Path: contactPath})
-	lost := unix.Errno(rep.GetErrno()) == errOutage
+	return unix.Errno(rep.GetErrno()) == errOutage
+}
+
+// lostContact reports whether an outage explains a failed query. If so, it suspends the nodes that have not answered
+// since the given time.
+func (t *tree) lostContact(since time.Time) bool {
+	lost := t.quorumSilent()
 	t.table.mu.Lock()
 	defer t.table.mu.Unlock()
 	if lost && since.After(t.table.lapsed) {
@@ -93,6 +98,20 @@ func (t *tree) fetch(ctx context.Context, n id.Node, req *FetchRequest) (*FetchR
 	return nil, errOutage
 }
 
+// delaysWrite reports whether a write to node n must wait, given when it was first delayed, if at all. If this node is
+// still not fenced after recoveryTime, the quorum is only slow.
+func (t *tree) delaysWrite(n id.Node, since time.Time) bool {
+	switch {
+	case t.table.suspended(n):
+		return true
+	case since.IsZero():
+		return t.quorumSilent()
+	}
+	// Connections to other nodes may recover later than the quorum.
+	return time.Since(since) < recoveryTime && (t.quorumSilent() || !t.fresh.enumerate(t.table.nodes()...)) ||
+		t.table.suspended(n)
+}
+
 func isWaitingInode(i ident) bool { return i.kind == kindInfo && i.node == waitingPlace }
 
 // mustWait reports whether r is for a waiting inode, or for a file of a suspended node.
@@ -123,17 +142,42 @@ func (t *tree) fail(r *fuse.Request, e unix.Errno) {
 	r.Error(e)
 }
 
-// postpone makes the caller of r wait until the outage ends or the caller is killed. ssi's daemons do not wait.
-func (t *tree) postpone(r *fuse.Request) {
+// listsProcesses reports whether the caller of r is listing processes. Such programs skip a process that they cannot
+// read, and are needed during an outage. ps and top do not list /proc if they are given PIDs.
+func (t *tree) listsProcesses(r *fuse.Request) bool {
+	program := t.programOf(r)
+	return slices.Contains([]string{"ps", "top", "pgrep"}, program) || ofServices(program) || t.lists.scans(r.PID)
+}
+
+// lookupWaiting answers a lookup with a waiting inode. Its type must make the kernel send a second request within the
+// same system call, so that the program never gets a descriptor for it.
+func (t *tree) lookupWaiting(r *fuse.Request) {
+	o := object{attr: fuse.Attr{Mode: symlink, Nlink: 1, Size: 1}}
+	switch flags := t.openFlags(r); {
+	case flags&unix.O_PATH != 0: // checks no permissions, so only following a link causes a request
+		if flags&unix.O_NOFOLLOW != 0 {
+			r.Error(unix.ETIMEDOUT)
+			return
+		}
+	case r.Node == rootID || r.Node == farDirID || flags&unix.O_DIRECTORY != 0:
+		o.attr.Mode = dir
+	case flags&unix.O_NOFOLLOW != 0 && t.stops(r, r.Name):
+		o.attr.Mode = open
+	}
+	r.Entry(o.entry(t.newInfoID(waitingPlace)))
+}
+
+// postpone makes the caller of r wait until the outage ends or the caller is killed. ssi's daemons and programs that
+// list processes get ETIMEDOUT instead.
+func (t *tree) postpone(r *fuse.Request) { t.postponeThen(r, func() { t.handle(r) }) }
+
+// postponeThen is like postpone, but calls resume to handle r after the wait.
+func (t *tree) postponeThen(r *fuse.Request, resume func()) {
 	switch uid := r.UID; {
-	case !r.HasCaller() || keeper.RoleOf(int(r.PID)) != "":
+	case !r.HasCaller() || keeper.RoleOf(int(r.PID)) != "" || t.listsProcesses(r):
 		r.Error(unix.ETIMEDOUT)
 	case r.Op == fuse.Lookup:
-		o := object{attr: fuse.Attr{Mode: symlink, Nlink: 1, Size: 1}}
-		if r.Node == rootID || r.Node == farDirID {
-			o.attr.Mode = dir // for O_NOFOLLOW
-		}
-		r.Entry(o.entry(t.newInfoID(waitingPlace)))
+		t.lookupWaiting(r)
 	case !t.postponed.Take(uid, maxPostponed, maxPostponedUser):
 		r.Error(unix.EAGAIN)
 	default:
@@ -145,7 +189,7 @@ func (t *tree) postpone(r *fuse.Request) {
 			case isWaitingInode(split(r.Node)):
 				r.Error(unix.ESTALE)
 			default:
-				t.handle(r)
+				resume()
 			}
 		})
 	}

@@ -97,7 +97,7 @@ func (t *tree) handle(r *fuse.Request) {
 	case fuse.Setattr:
 		t.setattr(r)
 	case fuse.Write:
-		t.write(r)
+		t.write(r, time.Time{})
 	default:
 		r.Error(unix.ENOSYS)
 	}

@@ -1,6 +1,7 @@
 package procfs
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -26,8 +27,8 @@ func (t *tree) setattr(r *fuse.Request) {
 
 // write has the node of a process write to one of its files, with one write(2) in the name of who writes.
 // It is not interrupted and not repeated: when the answer is lost, it is EIO, and nobody knows. It therefore
-// checks for an outage first.
-func (t *tree) write(r *fuse.Request) {
+// checks for an outage first. delayed is when that check first delayed r, or zero.
+func (t *tree) write(r *fuse.Request, delayed time.Time) {
 	i := split(r.Node)
 	here := isGoto(i)
 	if here {
@@ -42,8 +43,9 @@ func (t *tree) write(r *fuse.Request) {
 		return
 	}
 	t.wait(r, func(context.Context) {
-		if t.table.suspended(i.node) || t.lostContact(time.Now()) {
-			t.postpone(r)
+		if t.delaysWrite(i.node, delayed) {
+			since := cmp.Or(delayed, time.Now())
+			t.postponeThen(r, func() { t.write(r, since) })
 			return
 		}
 		if !here && t.table.on(i.node, i.pid) == nil {
