@@ -47,6 +47,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	parts = append(parts, links.Part(), bound.New(h, links), fifo.New(h, links))
 	sockets, err := shared.New(h, links, inView)
 	add("the names of sockets", []iod.Part{sockets}, err)
+	add("the recovery of sockets and FIFOs", nil, links.Recover())
 
 	devices, err := newDevices(h)
 	add("devices", []iod.Part{{Name: "devices", Run: devices.Run, InUse: devices.InUse}}, err)

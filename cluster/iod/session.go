@@ -1,6 +1,10 @@
 package iod
 
-import "ssi/internal/id"
+import (
+	"context"
+
+	"ssi/internal/id"
+)
 
 // Session identifies the Life of a peer by a value that can be stored across restarts of the daemon. It changes when
 // either node is declared dead.
@@ -18,6 +22,22 @@ func (h *Host) Session(n id.Node) (s Session, known bool) {
 		s = Session{Own: h.plan.Life, Peer: peer.Incarnation}
 	}
 	return s, h.plan.Peers != nil
+}
+
+// AwaitMembership waits until the daemon has learned the membership. Until then, every other node appears to be gone.
+func (h *Host) AwaitMembership(ctx context.Context) error {
+	for {
+		h.mu.Lock()
+		known, changed := h.plan.Peers != nil, h.changed
+		if h.mu.Unlock(); known {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // Epoch returns the epoch of the membership on which Session is based, or 0 if none is known.

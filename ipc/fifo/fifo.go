@@ -100,13 +100,14 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	s.seats, s.readers = names.New(h, "fifo-seat", s.seated), names.New(h, "fifo-readers", s.stays)
 	s.recall()
 	r.Handle(kind, s.admit)
+	r.HandleRestore(kind, s.restore)
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
 	h.Transport.Handle(methodResume, ics.Unary(s.resume))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))
 	h.Transport.Handle(methodFull, ics.Unary(s.full))
 	h.Transport.Handle(methodWrites, ics.Unary(s.writes))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
-	return iod.Part{Name: "fifos", Run: s.run}
+	return iod.Part{Name: "fifos", Run: s.run, InUse: s.hasLeftovers}
 }
 
 func (s *fifos) run(ctx context.Context) error {
@@ -269,6 +270,21 @@ func (f *fifo) note() error {
 		return fmt.Errorf("record the readers of %s: %w", f.name, err)
 	}
 	return nil
+}
+
+// restore is the relay.Restorer.
+func (s *fifos) restore(c relay.Call, dialed bool, restore func(relay.End)) {
+	f := s.get(special.File(c.Address))
+	defer s.put(f)
+	s.mu.Lock()
+	f.name = c.Name
+	s.mu.Unlock()
+	if dialed {
+		s.charge(f, c.Who.EUID)
+		restore(s.source(f, c.From))
+	} else {
+		restore(s.sink(f, c.From))
+	}
 }
 
 // recall takes the seats of an earlier life.

@@ -52,11 +52,12 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 		useful = f.seat == noSeat || l.Lost || sys.Unread(l.FD) > 0
 	}
 	if !useful || f.leftovers[from] != nil {
-		_ = unix.Close(l.FD)
+		l.Close()
 		return
 	}
 	if !s.kept.AllowsN(f.uid, l.size, maxLeftover) {
-		l.Data, l.size, l.Lost = nil, 0, true
+		l.Lose()
+		l.size = 0
 	}
 	f.leftovers[from], l.uid = l, f.uid
 	s.kept.AddN(l.uid, l.size)
@@ -66,6 +67,9 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 // watchLeftover discards a leftover when its writers have closed. It also calls them for a reader whose open has
 // overlapped the end of their link. Failed requests are repeated.
 func (s *fifos) watchLeftover(f *fifo, from id.Node, l *leftover) {
+	if s.host.AwaitMembership(s.ctx) != nil {
+		return
+	}
 	for range retry.Until(s.ctx, 10*time.Millisecond, askTime) {
 		s.mu.Lock()
 		current := f.leftovers[from] == l
@@ -86,15 +90,27 @@ func (s *fifos) hasLeftover(f *fifo, from id.Node) bool {
 	return f.leftovers[from] != nil
 }
 
-// takeLeftover removes the leftover of a node and returns its writes. It is called with mu.
-func (s *fifos) takeLeftover(f *fifo, from id.Node) (data [][]byte) {
-	if l := f.leftovers[from]; l != nil {
-		delete(f.leftovers, from)
-		_ = unix.Close(l.FD)
-		data, l.Data = l.Data, nil
-		s.kept.AddN(l.uid, -l.size)
+// takeLeftover removes the leftover of a node and returns it, or nil. It is called with mu.
+func (s *fifos) takeLeftover(f *fifo, from id.Node) *relay.Leftover {
+	l := f.leftovers[from]
+	if l == nil {
+		return nil
 	}
-	return data
+	delete(f.leftovers, from)
+	s.kept.AddN(l.uid, -l.size)
+	return &l.Leftover
+}
+
+// hasLeftovers reports whether any fifo has one. A daemon of an earlier release would never close its descriptor.
+func (s *fifos) hasLeftovers() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.table {
+		if len(f.leftovers) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // pruneLeftovers precedes each open. It discards the leftovers whose writers have closed: later users get none.
@@ -118,7 +134,7 @@ func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
 		}
 		s.mu.Lock()
 		if !writes && f.leftovers[n] == l {
-			s.takeLeftover(f, n)
+			s.takeLeftover(f, n).Close()
 		}
 		s.mu.Unlock()
 	}
@@ -150,6 +166,9 @@ func (s *fifos) holdsData(f *fifo) bool {
 
 // preserves reports whether a fifo keeps the data from a node: some node has a writer, and that node can resume.
 func (s *fifos) preserves(ctx context.Context, f *fifo, from id.Node) (bool, error) {
+	if err := s.host.AwaitMembership(ctx); err != nil {
+		return false, err
+	}
 	others := slices.DeleteFunc(append(s.host.Others(), s.host.Self), func(n id.Node) bool { return n == from })
 	for _, n := range slices.Insert(others, 0, from) {
 		writes, err := s.writesOn(ctx, f, n)

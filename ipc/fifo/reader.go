@@ -184,11 +184,17 @@ func (s *fifos) admit(ctx context.Context, c relay.Call) (relay.End, error) {
 	if err != nil {
 		return relay.End{}, err
 	}
-	w := &flow{to: c.From}
+	end := s.sink(f, c.From)
 	s.mu.Lock()
-	pending := s.takeLeftover(f, c.From)
-	s.mu.Unlock()
-	return relay.End{FD: fd, Pending: pending, Keep: func(l relay.Leftover) { s.keepLeftover(f, c.From, l) },
+	defer s.mu.Unlock()
+	end.FD, end.Pending = fd, s.takeLeftover(f, c.From)
+	return end, nil
+}
+
+// sink returns the functions for the end of a link from a writers' node.
+func (s *fifos) sink(f *fifo, from id.Node) relay.End {
+	w := &flow{to: from}
+	return relay.End{Keep: func(l relay.Leftover) { s.keepLeftover(f, from, l) },
 		// What the readers have left is for the next one.
 		More: func(fd int) bool {
 			s.mu.Lock()
@@ -201,12 +207,12 @@ func (s *fifos) admit(ctx context.Context, c relay.Call) (relay.End, error) {
 			defer s.mu.Unlock()
 			w.Link, f.inlets[l] = l, w
 			s.start(f, func() {
-				<-l.Done()
+				_ = await(s.ctx, w)
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				delete(f.inlets, l)
 			})
-		}}, nil
+		}}
 }
 
 // reads tells a node that has a link whether there is a reader for one more writer.

@@ -45,17 +45,33 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 			return s.seek(ctx, f, who)
 		}
 		if !ending {
-			var reads wrapperspb.BoolValue
-			err := s.host.Call(ctx, w.to, methodReads, wrapperspb.String(string(f.file)), &reads)
-			if reads.Value || err != nil && !errors.Is(err, iod.ErrGone) {
+			if reads, err := s.reachesReader(ctx, f, w); reads || err != nil {
 				return err
 			}
-			w.Close()
 		}
 		if err := s.awaitOutlet(ctx, f, w); err != nil { // a second link would overtake it
 			return err
 		}
 	}
+}
+
+// reachesReader reports whether an outlet has a reader. If not, it closes the outlet once no data is in flight.
+func (s *fifos) reachesReader(ctx context.Context, f *fifo, w *flow) (bool, error) {
+	for range retry.Until(ctx, lookTime, settlePoll) {
+		inFlight, err := w.Sync(ctx)
+		if err != nil || w.Ending() {
+			return false, err
+		}
+		var reads wrapperspb.BoolValue
+		err = s.host.Call(ctx, w.to, methodReads, wrapperspb.String(string(f.file)), &reads)
+		if reads.Value || err != nil && !errors.Is(err, iod.ErrGone) {
+			return reads.Value, err
+		} else if !inFlight {
+			w.Close()
+			return false, nil
+		}
+	}
+	return false, context.Cause(ctx)
 }
 
 func (s *fifos) awaitOutlet(ctx context.Context, f *fifo, w *flow) error {
@@ -114,6 +130,10 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	s.mu.Unlock()
 	if w != nil && w.to != from.Node {
 		w.Close()
+	} else if w != nil {
+		if _, err := w.Sync(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if w != nil && (w.Ending() || s.stopped(w)) { // closing it would drop what it is still sending
 		if err := s.awaitOutlet(ctx, f, w); err != nil {
@@ -184,9 +204,9 @@ func (s *fifos) dial(ctx context.Context, f *fifo, to id.Node, who sys.Identity,
 		link.Close()
 		return nothingIf(err, unix.ENOENT)
 	}
-	source := fd
-	fd = -1
-	return s.join(f, &flow{Link: link, to: to}, source)
+	end := s.source(f, to)
+	end.FD, fd = fd, -1
+	return link.Join(end)
 }
 
 // nothingIf is nil for the errors after which the kernel knows what to do.
@@ -211,9 +231,10 @@ func written(fd int) bool {
 	return n > 0 || errors.Is(err, unix.EAGAIN) || sys.Events(fd, unix.POLLIN) != 0
 }
 
-// join takes the descriptor, whatever the error is.
-func (s *fifos) join(f *fifo, w *flow, fd int) error {
-	return w.Join(relay.End{FD: fd,
+// source returns the functions for the end of a link to the readers' node.
+func (s *fifos) source(f *fifo, to id.Node) relay.End {
+	w := &flow{to: to}
+	return relay.End{
 		OpenWriter: func() (int, error) { return f.file.Open(unix.O_WRONLY) },
 		Keep:       func(l relay.Leftover) { s.keepLeftover(f, s.host.Self, l) },
 		More: func(int) bool {
@@ -227,11 +248,12 @@ func (s *fifos) join(f *fifo, w *flow, fd int) error {
 			}
 			return more
 		},
-		Joined: func(*relay.Link) {
+		Joined: func(l *relay.Link) {
+			w.Link, w.over = l, l.Exhausted()
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			f.outlet, w.newWriter = w, true
-			s.takeLeftover(f, s.host.Self)
+			s.takeLeftover(f, s.host.Self).Close()
 			s.start(f, func() { _ = s.awaitOutlet(s.ctx, f, w) })
-		}})
+		}}
 }

@@ -53,8 +53,8 @@ func (r *recent[T]) put(name string, v T) (gone T) {
 
 // datagrams sends those of a socket to the other node, under the names that it is told.
 func (l *Link) datagrams(f *file, name func(received) string) error {
-	for oob := make([]byte, oobSize); ; {
-		m, err := l.receive(f, false, oob)
+	for {
+		m, err := l.receive(f, packetLimit)
 		if err == nil {
 			err = l.forward(m, &relaypb.Control{Sender: senderToWire(m.sender), Name: []byte(name(m))})
 		}
@@ -210,7 +210,7 @@ func (s *senders) deliver(data []byte, with *relaypb.Control) error {
 			if f != s.unnamed && sys.Events(fd, unix.POLLIN) != 0 && !s.peerOpen() {
 				return unix.ECONNREFUSED
 			}
-			_, err := s.voice.send(fd, data, files, "")
+			_, err := s.voice.send(nil, fd, data, files, "")
 			return err
 		})
 	}

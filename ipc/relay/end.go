@@ -30,7 +30,12 @@ type file struct {
 	sets   [2]*os.File // of the reader and of the writer, once they have had to wait
 }
 
-func (r *Relay) newFile(fd int) *file { return &file{fd: fd, near: &r.near} }
+// newFile returns a closed file if fd is -1.
+func (r *Relay) newFile(fd int) *file {
+	f := &file{fd: fd, near: &r.near}
+	f.closed.Store(fd < 0)
+	return f
+}
 
 // use calls a function that does not wait for long, unless the file is closed, which it reports.
 func (f *file) use(do func(fd int)) (open bool) {

@@ -4,10 +4,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
 )
 
@@ -118,22 +121,22 @@ func (v *voice) claim(pid int) {
 	v.oob = unix.UnixCredentials(&unix.Ucred{Pid: int32(pid), Uid: v.who.UID, Gid: v.who.GID})
 }
 
-// send is sendmsg(2) that does not wait; to is "" for a socket that is connected.
-func (v *voice) send(fd int, data []byte, files []int, to string) (int, error) {
-	n, err := v.try(fd, data, files, to)
+// send is sendmsg(2) that does not wait; to is "" for a socket that is connected. j may be nil.
+func (v *voice) send(j *journal.Journal, fd int, data []byte, files []int, to string) (int, error) {
+	n, err := v.try(j, fd, data, files, to)
 	if errors.Is(err, unix.ESRCH) && !v.far {
 		v.far = true
 		v.claim(unix.Getpid())
-		n, err = v.try(fd, data, files, to)
+		n, err = v.try(j, fd, data, files, to)
 	}
 	if errors.Is(err, unix.EMSGSIZE) { // the sender has asked for a larger buffer
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, len(data))
-		return v.try(fd, data, files, to)
+		return v.try(j, fd, data, files, to)
 	}
 	return n, err
 }
 
-func (v *voice) try(fd int, data []byte, files []int, to string) (n int, err error) {
+func (v *voice) try(j *journal.Journal, fd int, data []byte, files []int, to string) (n int, err error) {
 	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
 	if v.far && !v.said && len(files) == 0 && v.who.PID != 0 {
 		address := addressOf(to)
@@ -142,7 +145,11 @@ func (v *voice) try(fd int, data []byte, files []int, to string) (n int, err err
 		if to != "" {
 			call.Mem = append(call.Mem, sys.Memory{Arg: 4, Data: address})
 		}
-		n, err = as(v.who, call)
+		if j != nil {
+			n, err = j.WriteAs(v.who, call)
+		} else {
+			n, err = as(v.who, call)
+		}
 		if v.said = !errors.Is(err, unix.EAGAIN); !errors.Is(err, unix.EACCES) { // it has lost its groups on the way
 			return n, err
 		}
@@ -151,7 +158,7 @@ func (v *voice) try(fd int, data []byte, files []int, to string) (n int, err err
 	if len(files) > 0 {
 		oob = append(unix.UnixRights(files...), oob...)
 	}
-	return sys.Sendmsg(fd, data, oob, addressOf(to), flags)
+	return j.Send(fd, data, oob, addressOf(to), flags)
 }
 
 // heard is what comes with a message.
@@ -161,7 +168,19 @@ type heard struct {
 }
 
 // hear takes it apart.
-func hear(oob []byte) (h heard) {
+func hear(oob []byte) heard {
+	h, pidfds := parseControl(oob)
+	usock.CloseAll(pidfds)
+	return h
+}
+
+// hearStale is hear for a message that an earlier daemon received. Its files are -1.
+func hearStale(oob []byte) heard {
+	h, _ := parseControl(oob)
+	return heard{h.sender, slices.Repeat([]int{-1}, len(h.files))}
+}
+
+func parseControl(oob []byte) (h heard, pidfds []int) {
 	for len(oob) > 0 {
 		header, data, rest, err := unix.ParseOneSocketControlMessage(oob)
 		if oob = rest; err != nil {
@@ -177,10 +196,10 @@ func hear(oob []byte) (h heard) {
 			files, _ := unix.ParseUnixRights(&m)
 			h.files = append(h.files, files...)
 		case unix.SCM_PIDFD: // a program has asked for that, on a socket that it has passed on
-			_ = unix.Close(int(binary.NativeEndian.Uint32(data)))
+			pidfds = append(pidfds, int(binary.NativeEndian.Uint32(data)))
 		}
 	}
-	return h
+	return h, pidfds
 }
 
 func senderToWire(c unix.Ucred) *relaypb.Identity {

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/ipc/relay/journal"
 )
 
 // Leftover is what a link has not delivered because its pipe had no reader. The other node stops sending when it
@@ -15,6 +16,24 @@ type Leftover struct {
 	FD   int      // a writing end, which preserves the unread bytes in the pipe
 	Data [][]byte // the writes that follow these bytes
 	Lost bool     // undelivered bytes could not be preserved; FD may be -1
+
+	journal *journal.Journal // keeps it for the next daemon; may be nil
+}
+
+// Close discards a Leftover, which may be nil.
+func (l *Leftover) Close() {
+	if l != nil {
+		l.journal.Close()
+		_ = unix.Close(l.FD)
+		l.FD, l.Data, l.journal = -1, nil, nil
+	}
+}
+
+// Lose discards Data and sets Lost.
+func (l *Leftover) Lose() {
+	if l.Data, l.Lost = nil, true; l.journal != nil {
+		l.journal.End(true)
+	}
 }
 
 // close closes the pipe, but preserves the bytes that a later link may deliver.
@@ -23,6 +42,7 @@ func (p *pipe) close() {
 		if p.keep != nil {
 			p.use(p.preserve)
 		}
+		p.link.unstore(p.left.FD)
 		p.file.close()
 	})
 }
@@ -45,8 +65,12 @@ func (p *pipe) preserve(fd int) {
 
 // spill adds a write to the Leftover.
 func (p *pipe) spill(data []byte) {
-	if p.keep != nil {
-		p.left.Data = append(p.left.Data, slices.Clone(data))
+	if p.keep == nil || len(data) == 0 {
+		return
+	}
+	p.left.Data = append(p.left.Data, slices.Clone(data))
+	if p.link.resumable && p.link.journal.Spill(data) != nil {
+		p.left.Lost = true
 	}
 }
 
@@ -55,6 +79,8 @@ func (p *pipe) replay() (err error) {
 	for _, data := range p.pending {
 		if err = p.deliver(data, nil); err != nil && !errors.Is(err, unix.EPIPE) {
 			break
+		} else if p.link.resumable {
+			p.link.journal.Replayed(data)
 		}
 	}
 	p.pending = nil
@@ -63,19 +89,24 @@ func (p *pipe) replay() (err error) {
 
 // handOver passes the Leftover of a link that has ended to End.Keep, unless it is empty for good.
 func (p *pipe) handOver() {
-	if p.close(); p.left.FD < 0 {
-		if p.left.Lost {
-			p.keep(p.left)
-		}
-		return
-	}
+	p.close()
 	// Writes to a source succeed for as long as it has any reading end.
 	mayFill := p.reads && sys.Events(p.left.FD, 0)&unix.POLLERR == 0
-	if mayFill || len(p.left.Data) > 0 || sys.Unread(p.left.FD) > 0 {
-		p.keep(p.left)
-	} else {
-		_ = unix.Close(p.left.FD)
+	hasData := p.left.FD >= 0 && (mayFill || len(p.left.Data) > 0 || sys.Unread(p.left.FD) > 0)
+	if !hasData && !p.left.Lost {
+		p.left.Close()
+		return
 	}
+	if p.left.journal != nil {
+		p.left.journal.End(p.left.Lost)
+	}
+	p.keep(p.left)
+}
+
+// Exhausted reports whether a restored link had read its pipe to end-of-file. Only End.Joined may call it.
+func (l *Link) Exhausted() bool {
+	p, is := l.joined().(*pipe)
+	return is && p.closed.Load() && p.left.FD < 0
 }
 
 // Unread returns the number of bytes in the pipe at the end of a link, and whether the link still has that pipe open.

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/cluster/ics"
-	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/sys"
+	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
 )
 
@@ -44,8 +44,7 @@ type Link struct {
 	call     Call
 	dialed   bool // by this node
 	number   uint64
-	stream   ics.Stream
-	frames   *frames
+	frames   *frames // reads stream; nil until a recovered link has reconnected
 	writing  sync.Mutex
 	release  func() bool
 	ctx      context.Context // ends when it is broken off
@@ -54,14 +53,22 @@ type Link struct {
 	replaced atomic.Bool // see logUnusable
 	done     chan struct{}
 
-	mu   sync.Mutex
-	side side // nil: not joined
+	// See resume.go.
+	resumable   bool
+	journal     *journal.Journal       // set before side if the link is resumable
+	users       sync.WaitGroup         // of journal, other than run
+	out         atomic.Pointer[output] // nil after a failure
+	delivered   atomic.Uint64          // a copy of journal.Inbound.Offset
+	room, syncs chan struct{}          // wake awaitRoom and tend
+
+	mu     sync.Mutex
+	stream ics.Stream // on which it receives, and at first sends
+	side   side       // nil: not joined
 }
 
-func (r *Relay) newLink(n id.Node, c Call, s ics.Stream) *Link {
-	ics.Hasten(s)
-	ics.SurviveOutages(s)
-	l := &Link{relay: r, node: n, call: c, stream: s, frames: newFrames(s, &r.pool), done: make(chan struct{})}
+func (r *Relay) newLink(n id.Node, c Call) *Link {
+	l := &Link{relay: r, node: n, call: c, done: make(chan struct{}), room: make(chan struct{}, 1),
+		syncs: make(chan struct{}, 1)}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
 }
@@ -69,36 +76,41 @@ func (r *Relay) newLink(n id.Node, c Call, s ics.Stream) *Link {
 // Join gives a link that was dialed its end here, and lets it run. It takes the descriptor, whatever the error is.
 func (l *Link) Join(e End) error {
 	if err := l.take(e); err != nil {
+		l.Close()
 		return fmt.Errorf("relay %s to node %d: %w", l.call.Name, l.node, err)
 	}
-	go l.run() // Relay.run waits for it: see admit
+	go l.run() // see Relay.run
 	return nil
 }
 
-// take makes the side of a link, or closes it.
+// take makes the side of a link. After an error, e is closed, and the caller must close the link.
 func (l *Link) take(e End) error {
-	s := l.newSide(e)
 	l.mu.Lock()
 	err := context.Cause(l.ctx)
-	if err == nil {
-		l.side = s
+	if err == nil && l.resumable {
+		if err = l.store(e); err != nil {
+			err = fmt.Errorf("%w: %w", unix.ENOBUFS, err)
+		}
 	}
-	l.mu.Unlock()
-	if err != nil {
-		s.close()
-	} else if e.Joined != nil {
+	if err == nil {
+		l.side = l.newSide(e)
+	}
+	if l.mu.Unlock(); err != nil {
+		e.close()
+		return err
+	}
+	if e.Pending.Close(); e.Joined != nil {
 		e.Joined(l)
 	}
-	return err
+	return nil
 }
 
 func (l *Link) newSide(e End) side {
-	kind, err := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_TYPE)
 	switch {
-	case err != nil:
+	case l.call.Type == 0:
 		return newPipe(l, e)
-	case kind != unix.SOCK_DGRAM:
-		return newSocket(l, e, kind)
+	case l.call.Type != unix.SOCK_DGRAM:
+		return newSocket(l, e)
 	case l.dialed:
 		return newProxy(l, e.FD)
 	}
@@ -122,13 +134,13 @@ func (l *Link) Close() { l.abort(os.ErrClosed) }
 
 func (l *Link) abort(cause error) {
 	l.mu.Lock()
-	s, first := l.side, l.ctx.Err() == nil
+	s, stream, first := l.side, l.stream, l.ctx.Err() == nil
 	l.cancel(cause)
 	l.mu.Unlock()
 	if !first {
 		return
 	}
-	ics.Abort(l.stream)
+	ics.Abort(stream)
 	if s != nil {
 		s.close()
 	} else {
@@ -137,8 +149,12 @@ func (l *Link) abort(cause error) {
 }
 
 func (l *Link) finish() {
+	l.users.Wait()
 	if p, is := l.joined().(*pipe); is {
+		p.left.journal = l.journal
 		p.handOver()
+	} else {
+		l.journal.Close()
 	}
 	if p, is := l.joined().(*proxy); is { // its name is free, but it counts as a link while it has replies
 		close(l.done)
@@ -149,21 +165,37 @@ func (l *Link) finish() {
 	l.relay.forget(l)
 }
 
-// run serves a link that has its side, to the end. Each node ends its half of the stream, and reads to the end of the
-// other: TCP would throw away what is on its way to who has closed.
+// run serves a link that has its side, to the end. Each node sends frameClosed, and reads up to that of the other: TCP
+// would throw away what is on its way to who has closed.
 func (l *Link) run() {
+	if l.resumable {
+		l.users.Go(l.tend)
+	}
 	var both sync.WaitGroup
-	both.Go(func() {
-		err := l.side.produce()
-		if err == nil || errors.Is(err, os.ErrClosed) && l.ctx.Err() == nil {
-			err = errors.Join(l.send(appendHeader(nil, frameClosed, 0)), l.stream.CloseWrite())
-		}
-		l.fail(err)
-	})
+	both.Go(func() { l.fail(l.produce()) })
 	l.fail(l.consume())
 	both.Wait()
+	if p, is := l.side.(*pipe); is && p.reads { // the other node keeps what its closed pipe does not take
+		l.drain()
+	}
 	l.Close() // nothing is left to read, so the kernel goes on sending
 	l.finish()
+}
+
+// produce sends all that the program writes, and then frameClosed.
+func (l *Link) produce() error {
+	if l.resumable && l.journal.Finished() {
+		return nil
+	}
+	if err := l.side.produce(); err != nil && (!errors.Is(err, os.ErrClosed) || l.ctx.Err() != nil) {
+		return err
+	}
+	last := appendHeader(nil, frameClosed, 0)
+	if !l.resumable {
+		return errors.Join(l.send(last), l.stream.CloseWrite())
+	}
+	defer l.flush()
+	return l.journal.Append(true, last)
 }
 
 // refusal is an error of a link that its programs have caused, and that only the log can explain to them.
@@ -180,9 +212,8 @@ func (l *Link) fail(err error) {
 	}
 }
 
-// consume passes on what the other node sends, to the end of the stream.
+// consume passes on what the other node sends, to the end.
 func (l *Link) consume() error {
-	var with *relaypb.Control
 	p, isPipe := l.side.(*pipe)
 	deaf := isPipe && p.replay() != nil
 	if deaf {
@@ -190,53 +221,95 @@ func (l *Link) consume() error {
 			return err
 		}
 	}
-	for {
-		kind, body, err := l.frames.next()
+	for !l.closed.Load() {
+		f, err := l.next()
 		switch {
-		case l.closed.Load() && errors.Is(err, io.EOF):
-			return nil
 		case err != nil:
-			return err
-		case kind == frameControl:
-			with = new(relaypb.Control)
-			err = proto.Unmarshal(body, with)
-		case kind == frameData && !deaf:
-			err = l.side.deliver(body, with)
-			if with, deaf = nil, errors.Is(err, unix.EPIPE); deaf {
+		case f.kind == frameData && !deaf:
+			err = l.side.deliver(f.body, f.with)
+			if deaf = errors.Is(err, unix.EPIPE); deaf {
 				err = l.tellDeaf()
 			}
-		case kind == frameData && isPipe:
-			p.spill(body)
-		case kind == frameEnd:
+		case f.kind == frameData && isPipe:
+			rest, _ := l.journal.Rest(f.body)
+			p.spill(rest)
+		case f.kind == frameEnd:
 			l.side.end()
-		case kind == frameClosed:
+		case f.kind == frameClosed:
 			l.closed.Store(true)
-			l.side.close()
 		}
 		if err != nil {
 			return err
+		}
+		l.advance(f.size, f.with)
+	}
+	if l.side.close(); !l.resumable {
+		if _, _, err := l.frames.next(); !errors.Is(err, io.EOF) {
+			return err
+		}
+	}
+	return nil
+}
+
+// incoming is a frame, with the control frame before it if there is one.
+type incoming struct {
+	kind byte
+	body []byte
+	with *relaypb.Control
+	size int // on the stream
+}
+
+// next returns the first frame that is not delivered yet.
+func (l *Link) next() (f incoming, err error) {
+	for broken := l.frames == nil; ; {
+		if broken {
+			if f, err = (incoming{}), l.insist(l.ctx, l.reconnect); err != nil {
+				return f, err
+			}
+		}
+		f.kind, f.body, err = l.frames.next()
+		if broken = err != nil && l.resumable && l.ctx.Err() == nil; broken {
+			continue
+		}
+		if f.size += headerSize + len(f.body); err != nil || f.kind != frameControl {
+			return f, err
+		}
+		f.with = new(relaypb.Control)
+		if err := proto.Unmarshal(f.body, f.with); err != nil {
+			return f, err
 		}
 	}
 }
 
 func (l *Link) tellDeaf() error {
-	return l.relay.host.Call(iod.ThroughOutages(l.ctx), l.node, methodDeaf, wrapperspb.UInt64(l.number),
-		&emptypb.Empty{})
+	return l.insist(l.ctx, func(ctx context.Context) error {
+		return l.relay.host.Call(ctx, l.node, methodDeaf, wrapperspb.UInt64(l.number), &emptypb.Empty{})
+	})
 }
 
-// send writes frames.
-func (l *Link) send(frames []byte) error {
+// send writes frames, which may be given in pieces.
+func (l *Link) send(pieces ...[]byte) error {
+	if l.resumable {
+		defer l.flush()
+		return l.journal.Append(false, pieces...)
+	}
+	room := l.relay.pool.get()
+	defer l.relay.pool.put(room)
+	frames := room[:0]
+	for _, b := range pieces {
+		frames = append(frames, b...)
+	}
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	_, err := l.stream.Write(frames)
 	return err
 }
 
-// sendData sends the size bytes of b that follow the room for a header.
-func (l *Link) sendData(b []byte, size int, with *relaypb.Control) error {
-	appendHeader(b[:0], frameData, size)
-	if with == nil {
-		return l.send(b[:headerSize+size])
+// sendData sends a message or a piece of a stream.
+func (l *Link) sendData(data []byte, with *relaypb.Control) error {
+	var head []byte
+	if with != nil {
+		head = appendMessage(nil, frameControl, with)
 	}
-	return l.send(append(appendMessage(nil, frameControl, with), b[:headerSize+size]...))
+	return l.send(appendHeader(head, frameData, len(data)), data)
 }

@@ -39,6 +39,11 @@ type offer struct {
 func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 	defer usock.CloseAll(fds)
 	for _, fd := range fds {
+		if fd < 0 {
+			l.logUnusable(errors.New("iod crashed while it had the descriptor"))
+			files = append(files, describeUnusable())
+			continue
+		}
 		var st unix.Stat_t
 		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 		if err = cmp.Or(err, unix.Fstat(fd, &st)); err != nil {

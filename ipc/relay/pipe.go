@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"os"
@@ -29,13 +30,21 @@ type pipe struct {
 }
 
 func newPipe(l *Link, e End) side {
-	flags, _ := unix.FcntlInt(uintptr(e.FD), unix.F_GETFL, 0) // it is open
 	if e.More == nil {
 		e.More = func(int) bool { return false }
 	}
 	_ = unix.SetNonblock(e.FD, true)
-	return &pipe{file: l.relay.newFile(e.FD), link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More,
-		pending: e.Pending, keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
+	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: readOnly(e.FD), more: e.More,
+		keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
+	if e.Pending != nil {
+		p.pending = e.Pending.Data
+	}
+	return p
+}
+
+func readOnly(fd int) bool {
+	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // -1 if it is closed
+	return flags&unix.O_ACCMODE == unix.O_RDONLY
 }
 
 func (p *pipe) produce() error {
@@ -47,13 +56,28 @@ func (p *pipe) produce() error {
 			return nil
 		})
 	}
+	if p.link.resumable {
+		data, err := p.link.journal.Unlogged()
+		if len(data) > 0 {
+			err = p.link.sendData(data, nil)
+		}
+		if err != nil {
+			return err
+		}
+		return p.passAll(p.log)
+	}
 	sluice, err := sys.Pipe(sys.PipeBuffer)
 	if err != nil {
 		return err
 	}
 	defer usock.CloseAll(sluice[:])
+	return p.passAll(func() error { return p.pass(sluice) })
+}
+
+// passAll calls pass until the last writer has closed.
+func (p *pipe) passAll(pass func() error) error {
 	for more := true; more; {
-		if err := p.pass(sluice); errors.Is(err, io.EOF) {
+		if err := pass(); errors.Is(err, io.EOF) {
 			more = false
 			p.use(func(fd int) { more = p.more(fd) })
 		} else if err != nil {
@@ -94,10 +118,34 @@ func (p *pipe) pass(sluice sys.Sluice) error {
 	return p.link.send(b[:size])
 }
 
+// log is pass for a resumable link.
+func (p *pipe) log() error {
+	if err := p.link.awaitRoom(); err != nil {
+		return err
+	}
+	defer p.link.flush()
+	return p.read(func(fd int) error {
+		for size, waiting := 0, min(sys.Unread(fd), chunk); size == 0 || size < waiting; {
+			data, err := p.link.journal.ReadPipe(fd)
+			if len(data) == 0 && size > 0 {
+				break
+			} else if len(data) == 0 {
+				return cmp.Or(err, io.EOF)
+			}
+			if err := p.link.journal.Append(false, appendHeader(nil, frameData, len(data)), data); err != nil {
+				return err
+			}
+			size += headerSize + len(data)
+		}
+		return nil
+	})
+}
+
 func (p *pipe) deliver(data []byte, _ *relaypb.Control) error {
+	data, _ = p.link.journal.Rest(data)
 	err := p.write(func(fd int) error {
 		for len(data) > 0 {
-			n, err := unix.Write(fd, data)
+			n, err := p.link.journal.WritePipe(fd, data)
 			if err != nil {
 				return err
 			}

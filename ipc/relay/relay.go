@@ -5,26 +5,23 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
-	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
-	"ssi/ipc/relay/relaypb"
 )
 
 const (
@@ -56,8 +53,8 @@ type End struct {
 	// More, if set, is asked when a pipe has no reader, or is empty and has no writer; it says whether to go on. In
 	// the second case it is asked again at once, so it should wait a moment.
 	More func(fd int) bool
-	// Pending is written to a pipe before anything that the link carries.
-	Pending [][]byte
+	// Pending, if set, is written to a pipe before anything that the link carries. The link closes it.
+	Pending *Leftover
 	// Keep, if set, is given the Leftover of a link whose pipe has lost its readers, before Done is closed.
 	Keep func(Leftover)
 	// OpenWriter, if set, opens a writing end of the fifo that the link reads. If the other node stops the link, that
@@ -67,29 +64,42 @@ type End struct {
 	Joined func(*Link)
 }
 
+// close releases an End that gets no link.
+func (e End) close() {
+	_ = unix.Close(e.FD)
+	e.Pending.Close()
+}
+
 // Relay is the links of a node.
 type Relay struct {
-	host    *iod.Host
-	inView  func(func() error) error
-	dialers map[string]Dialer
-	pool    buffers
-	near    atomic.Bool     // see file
-	ctx     context.Context // ends with Run
-	stop    context.CancelFunc
-	wg      sync.WaitGroup
+	host      *iod.Host
+	inView    func(func() error) error
+	dialers   map[string]Dialer
+	restorers map[string]Restorer
+	shelf     *keeper.Shelf // of the journals; nil if links are not resumable
+	recovered []*Link       // until run starts them
+	pool      buffers
+	near      atomic.Bool     // see file
+	ctx       context.Context // ends with Run
+	stop      context.CancelFunc
+	wg        sync.WaitGroup
 
-	mu     sync.Mutex
-	users  rate.Shares // counts links by the user who dialed
-	links  map[uint64]*Link
-	offers map[uint64]offer
+	mu      sync.Mutex
+	users   rate.Shares // counts links by the user who dialed
+	links   map[uint64]*Link
+	dialing map[uint64]bool // the numbers of links that wait for their answer
+	offers  map[uint64]offer
 }
 
 // New answers other nodes. inView calls a function on a thread that has the mounts of users.
 func New(h *iod.Host, inView func(func() error) error) *Relay {
-	r := &Relay{host: h, inView: inView, links: map[uint64]*Link{}, offers: map[uint64]offer{}}
+	r := &Relay{host: h, inView: inView, links: map[uint64]*Link{}, offers: map[uint64]offer{},
+		dialing: map[uint64]bool{}, restorers: map[string]Restorer{}}
 	r.dialers = map[string]Dialer{kindPassed: r.takeOffer}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	h.Transport.HandleBulk(streamName, r.answer)
+	h.Transport.HandleBulk(streamResume, r.resume)
+	h.Transport.Handle(methodSync, ics.Unary(r.sync))
 	h.Transport.Handle(methodDeaf, ics.Unary(r.deaf))
 	h.API.Handle(api.MethodSockets, api.Limited(false, func(_ context.Context, c *api.Call) error {
 		return c.Reply(api.SocketsReply{Sockets: r.List()})
@@ -105,7 +115,12 @@ func (r *Relay) Part() iod.Part {
 	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse}
 }
 
+// run ends the links that are not resumable. The others run until the process exits, and the next daemon resumes them.
 func (r *Relay) run(ctx context.Context) error {
+	for _, l := range r.recovered {
+		go l.rerun()
+	}
+	r.recovered = nil
 	<-ctx.Done()
 	r.mu.Lock()
 	r.stop() // under the lock, so that admit lets none in after it
@@ -152,104 +167,28 @@ func kindName(kind int) string {
 		unix.SOCK_DGRAM: "dgram"}[kind]
 }
 
-// Dial has a node make the far end of a link, which the caller must Join or Close. ctx bounds only that. sys.Errno of
-// the error is for the program: that of the Dialer, ENOBUFS at a limit, ECONNREFUSED if the node does not answer.
-func (r *Relay) Dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
-	l, err := r.dial(ctx, n, c)
-	if err != nil {
-		return nil, fmt.Errorf("connect to %s on node %d: %w", c.Name, n, err)
-	}
-	return l, nil
-}
-
-func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
-	ctx, cancel := r.host.WithTimeout(iod.ThroughOutages(ctx), dialTime)
-	defer cancel()
-	header, err := proto.Marshal(&relaypb.Request{Kind: c.Kind, Address: c.Address, Name: []byte(c.Name),
-		Type: int32(c.Type), Who: identityToWire(c.Who)})
-	if err != nil {
-		return nil, err
-	}
-	s, err := r.host.Open(ctx, n, streamName, header)
-	if errno.Is(err, errno.Full) {
-		return nil, unix.ENOBUFS
-	} else if err != nil {
-		return nil, fmt.Errorf("%w: %w", unix.ECONNREFUSED, err)
-	}
-	l := r.newLink(n, c, s)
-	var answer relaypb.Answer
-	stop := context.AfterFunc(ctx, func() { ics.Abort(s) })
-	if err = l.frames.message(frameAnswer, &answer); !stop() || err != nil {
-		err = fmt.Errorf("%w: %w", unix.ECONNREFUSED, cmp.Or(context.Cause(ctx), err))
-	} else if answer.Errno != 0 {
-		err = unix.Errno(answer.Errno)
-	} else {
-		l.dialed, l.number = true, answer.Link
-		l.Peer, l.PeerName = identityFromWire(answer.Peer), string(answer.PeerName)
-		err = r.admit(l)
-	}
-	if err != nil {
-		_ = s.Close()
-		return nil, err
-	}
-	return l, nil
-}
-
-// answer serves the stream of a Dial.
-func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ics.Stream) {
-	var request relaypb.Request
-	if proto.Unmarshal(header, &request) != nil {
-		return
-	}
-	l := r.newLink(from.Node, Call{Kind: request.Kind, Address: request.Address, Name: string(request.Name),
-		Type: int(request.Type), Who: identityFromWire(request.Who), From: from.Node}, s)
-	l.number = rand.Uint64()
-	end, err := l.dialHere(ctx)
-	if err == nil {
-		l.Peer, _ = PeerOf(end.FD) // only a connection of unix(7) has one
-		_, l.PeerName = usock.Names(end.FD)
-		if err = r.admit(l); err != nil {
-			_ = unix.Close(end.FD)
-		} else {
-			err = l.take(end)
-		}
-	}
-	answer := &relaypb.Answer{Errno: uint32(sys.Errno(err)), Link: l.number, Peer: identityToWire(l.Peer),
-		PeerName: []byte(l.PeerName)}
-	if failed := l.send(appendMessage(nil, frameAnswer, answer)); failed != nil {
-		l.Close()
-	}
-	if err == nil {
-		l.run()
-	}
-}
-
-// dialHere calls the Dialer of a link that another node has dialed.
-func (l *Link) dialHere(ctx context.Context) (End, error) {
-	dial := l.relay.dialers[l.call.Kind]
-	if dial == nil {
-		return End{}, unix.ECONNREFUSED
-	}
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
-	defer cancel()
-	return dial(ctx, l.call)
-}
-
 // admit counts a link until its finish.
 func (r *Relay) admit(l *Link) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case r.ctx.Err() != nil:
+	case r.ctx.Err() != nil && !l.resumable, r.links[l.number] != nil:
 		return unix.ECONNREFUSED
 	case !r.users.Allows(l.call.Who.EUID, maxLinks):
 		return unix.ENOBUFS
 	}
+	r.add(l)
+	return nil
+}
+
+// add is admit without limits. It is called with mu.
+func (r *Relay) add(l *Link) {
 	r.links[l.number] = l
 	r.users.Add(l.call.Who.EUID)
-	r.wg.Add(1)
-	l.release = context.AfterFunc(r.ctx, l.Close)
-	return nil
+	if !l.resumable {
+		r.wg.Add(1)
+		l.release = context.AfterFunc(r.ctx, l.Close)
+	}
 }
 
 // forget takes a link that has ended off the list, and closes what it has offered in vain.
@@ -266,8 +205,10 @@ func (r *Relay) forget(l *Link) {
 	})
 	r.mu.Unlock()
 	usock.CloseAll(left)
-	l.release()
-	r.wg.Done()
+	if !l.resumable {
+		l.release()
+		r.wg.Done()
+	}
 }
 
 // deaf is told beside the stream, on which the news may be stuck behind what nobody reads.
@@ -283,7 +224,7 @@ func (r *Relay) deaf(_ context.Context, number *wrapperspb.UInt64Value) (*emptyp
 	return &emptypb.Empty{}, nil
 }
 
-// InUse reports whether there is a link.
+// InUse reports whether there is a link. A daemon of an earlier release would not resume it.
 func (r *Relay) InUse() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -53,7 +53,7 @@ func (p *proxy) reply(data []byte, files []int, with *relaypb.Control) bool {
 	}
 	var err error
 	p.voice.become(with.GetSender())
-	send := func(fd int) { _, err = p.voice.send(fd, data, files, to) }
+	send := func(fd int) { _, err = p.voice.send(nil, fd, data, files, to) }
 	if !p.use(send) && p.successor >= 0 {
 		send(p.successor)
 	}

@@ -2,7 +2,6 @@ package relay
 
 import (
 	"errors"
-	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -11,9 +10,6 @@ import (
 	"ssi/internal/usock"
 	"ssi/ipc/relay/relaypb"
 )
-
-// oobSize has room for SCM_MAX_FD descriptors, and credentials.
-const oobSize = 2 << 10
 
 // socket is a connected one: a stream, or packets.
 type socket struct {
@@ -26,11 +22,13 @@ type socket struct {
 	voice   voice
 }
 
-func newSocket(l *Link, e End, kind int) side {
+func newSocket(l *Link, e End) side {
 	family, _ := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_DOMAIN) // it is a socket
 	s := &socket{file: l.relay.newFile(e.FD), link: l, local: family == unix.AF_UNIX, shared: e.Shared,
-		packets: kind == unix.SOCK_SEQPACKET, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
-	s.voice.become(nil)
+		packets: l.call.Type == unix.SOCK_SEQPACKET, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
+	if s.voice.become(nil); l.resumable {
+		s.voice.become(senderToWire(l.journal.Inbound().Sender))
+	}
 	if !s.local {
 		_ = unix.SetsockoptInt(e.FD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // the program's socket has waited
 	} else if _ = unix.SetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); !e.Shared {
@@ -41,87 +39,19 @@ func newSocket(l *Link, e End, kind int) side {
 	return s
 }
 
-// received is a message of a program, or a piece of its stream.
-type received struct {
-	heard
-	buffer *buffer
-	frame  []byte // the buffer, or a larger one for a long message
-	size   int
-	from   string
-}
-
-// receive waits for one; oob is nil but for unix(7). The caller gives it to forward.
-func (l *Link) receive(f *file, stream bool, oob []byte) (m received, err error) {
-	err = f.read(func(fd int) error {
-		m.buffer = l.relay.pool.get()
-		err := m.read(fd, stream, oob)
-		if errors.Is(err, unix.ECONNRESET) { // it has closed with data unread; what it has sent may follow
-			err = m.read(fd, stream, oob)
-		}
-		if err != nil {
-			usock.CloseAll(m.files)
-			l.relay.pool.put(m.buffer)
-		}
-		return err
-	})
-	return m, err
-}
-
-func (m *received) read(fd int, stream bool, oob []byte) (err error) {
-	limit := maxMessage
-	m.frame = m.buffer[:]
-	if stream && oob != nil {
-		if limit, err = usock.Plain(fd, m.buffer[:chunk]); err != nil {
-			return err
-		}
-	} else if stream {
-		limit = chunk
-	} else if size, err := usock.NextSize(fd); err != nil {
-		return err
-	} else if size > limit {
-		limit = min(size, maxDatagram)
-		m.frame = make([]byte, headerSize+limit)
-	}
-	size, oobn, flags, from, err := unix.Recvmsg(fd, m.frame[headerSize:][:limit], oob,
-		unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
-	if err != nil {
-		return err
-	}
-	m.heard, m.size, m.from = hear(oob[:oobn]), size, usock.NameOf(from)
-	if flags&unix.MSG_TRUNC != 0 {
-		return refusal{fmt.Errorf("a message has more than %d bytes", limit)}
-	} else if flags&unix.MSG_CTRUNC != 0 {
-		return refusal{errors.New("no room to receive the passed descriptors")}
-	}
-	return nil
-}
-
-// forward sends it to the other node.
-func (l *Link) forward(m received, with *relaypb.Control) (err error) {
-	defer l.relay.pool.put(m.buffer)
-	if len(m.files) > 0 {
-		if with == nil {
-			with = &relaypb.Control{}
-		}
-		if with.Files, err = l.describe(m.files); err != nil {
-			return refusal{fmt.Errorf("process %d sent a descriptor that cannot be passed to another node: %w",
-				m.sender.Pid, err)}
-		}
-	}
-	return l.sendData(m.frame, m.size, with)
-}
-
 func (s *socket) produce() error {
-	var oob []byte
-	if s.local {
-		oob = make([]byte, oobSize)
+	limit := streamLimit
+	if s.packets {
+		limit = packetLimit
+	} else if s.local {
+		limit = localStreamLimit
 	}
 	for last := (unix.Ucred{Uid: nobody, Gid: nobody}); ; {
-		m, err := s.link.receive(s.file, !s.packets, oob)
+		m, err := s.link.receive(s.file, limit)
 		if err != nil {
 			return err
 		}
-		if m.size == 0 && (!s.packets || m.sender == unix.Ucred{}) { // an empty packet has credentials
+		if len(m.data) == 0 && (!s.packets || m.sender == unix.Ucred{}) { // an empty packet has credentials
 			s.link.relay.pool.put(m.buffer)
 			return s.awaitClose()
 		}
@@ -159,6 +89,13 @@ func (s *socket) deliver(data []byte, with *relaypb.Control) error {
 	if with.GetSender() != nil {
 		s.voice.become(with.Sender)
 	}
+	j := s.link.journal
+	data, begun := j.Rest(data)
+	if begun && len(data) == 0 {
+		return nil
+	} else if begun {
+		with = nil // the descriptors went with the first byte
+	}
 	files, err := s.link.reopen(with.GetFiles())
 	if err != nil {
 		return err
@@ -167,9 +104,9 @@ func (s *socket) deliver(data []byte, with *relaypb.Control) error {
 	err = s.write(func(fd int) (err error) {
 		for n, more := 0, true; more; more = len(data) > 0 {
 			if s.local {
-				n, err = s.voice.send(fd, data, files, "")
+				n, err = s.voice.send(j, fd, data, files, "")
 			} else {
-				n, err = unix.SendmsgN(fd, data, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+				n, err = j.Send(fd, data, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 			}
 			if err != nil {
 				return err
@@ -182,6 +119,11 @@ func (s *socket) deliver(data []byte, with *relaypb.Control) error {
 		return unix.EPIPE
 	}
 	return err
+}
+
+func (s *socket) close() {
+	s.use(func(int) { s.link.unstore(-1) })
+	s.file.close()
 }
 
 func (s *socket) end() { s.use(func(fd int) { _ = unix.Shutdown(fd, unix.SHUT_WR) }) }

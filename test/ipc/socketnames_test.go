@@ -203,7 +203,8 @@ func sharedSocketFaults(c *harness.Cluster) {
 		client.does(`call("@faults")`)
 		server.says(`answer(s)`, "hello")
 		c.KillDaemon(n, "iod")
-		client.says(`c.recv(1)`, "b''")
+		client.does(`c.send(b"x")`)
+		server.says(`c.recv(1)`, "b'x'")
 		has(c, 2, "@faults", api.SocketProxy)
 	}
 	has(c, 2, path, api.SocketProxy)

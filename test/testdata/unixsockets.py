@@ -511,7 +511,8 @@ def roles_die():
         b.do("s.send(b'x'); os.write(w, b'y'); os.close(os.open(name + '.fifo', os.O_WRONLY)); connected(name)")
         a.says("s.recv(9), os.read(r, 9), l.accept()[0].recv(9)", (b"x", b"y", b""))
         kill(victim.node, "iod")
-        a.says("s.recv(9), os.read(r, 9), os.close(r)", (b"", b"", None))
+        b.do("s.send(b'x'); os.write(w, b'y'); s.shutdown(SHUT_WR)")
+        a.says("rest(s.fileno()), os.read(r, 9), os.close(r), s.close()", (b"x", b"y", None, None))
         b.says("s.recv(9), polls(w, 0), os.close(w)", (b"", 8, None))
     for first, flags, second in (a, "O_RDONLY", b), (b, "O_WRONLY", a):
         first.blocks(f"os.close(os.open(name + '.fifo', os.{flags}))", PARTNER)

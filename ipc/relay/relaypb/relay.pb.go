@@ -31,6 +31,7 @@ type Request struct {
 	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Type          int32                  `protobuf:"varint,4,opt,name=type,proto3" json:"type,omitempty"`
 	Who           *Identity              `protobuf:"bytes,5,opt,name=who,proto3" json:"who,omitempty"`
+	Link          uint64                 `protobuf:"varint,6,opt,name=link,proto3" json:"link,omitempty"` // asks for a resumable link with this number
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,11 +101,18 @@ func (x *Request) GetWho() *Identity {
 	return nil
 }
 
+func (x *Request) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
 // Answer is the first frame that comes back.
 type Answer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Errno         uint32                 `protobuf:"varint,1,opt,name=errno,proto3" json:"errno,omitempty"`
-	Link          uint64                 `protobuf:"varint,2,opt,name=link,proto3" json:"link,omitempty"` // its number on both nodes
+	Link          uint64                 `protobuf:"varint,2,opt,name=link,proto3" json:"link,omitempty"` // its number on both nodes; the link is resumable if it is that of the Request
 	Peer          *Identity              `protobuf:"bytes,3,opt,name=peer,proto3" json:"peer,omitempty"`
 	PeerName      []byte                 `protobuf:"bytes,4,opt,name=peer_name,json=peerName,proto3" json:"peer_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -169,6 +177,136 @@ func (x *Answer) GetPeerName() []byte {
 	return nil
 }
 
+// Position says how many bytes of frames a node has delivered from a resumable link.
+type Position struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Link          uint64                 `protobuf:"varint,1,opt,name=link,proto3" json:"link,omitempty"`
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Position) Reset() {
+	*x = Position{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Position) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Position) ProtoMessage() {}
+
+func (x *Position) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Position.ProtoReflect.Descriptor instead.
+func (*Position) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Position) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *Position) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+// Description is the constant part of a link's journal.
+type Description struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       *Request               `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	Answer        *Answer                `protobuf:"bytes,2,opt,name=answer,proto3" json:"answer,omitempty"`
+	Node          uint32                 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"`
+	Dialed        bool                   `protobuf:"varint,4,opt,name=dialed,proto3" json:"dialed,omitempty"`
+	Shared        bool                   `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Description) Reset() {
+	*x = Description{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Description) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Description) ProtoMessage() {}
+
+func (x *Description) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Description.ProtoReflect.Descriptor instead.
+func (*Description) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Description) GetRequest() *Request {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *Description) GetAnswer() *Answer {
+	if x != nil {
+		return x.Answer
+	}
+	return nil
+}
+
+func (x *Description) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Description) GetDialed() bool {
+	if x != nil {
+		return x.Dialed
+	}
+	return false
+}
+
+func (x *Description) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
 // Identity is a process.
 type Identity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -183,7 +321,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[2]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -195,7 +333,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[2]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -208,7 +346,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{2}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Identity) GetPid() int32 {
@@ -258,7 +396,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +408,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +421,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{3}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Control) GetSender() *Identity {
@@ -328,7 +466,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -340,7 +478,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -353,7 +491,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{4}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *File) GetMode() uint32 {
@@ -430,18 +568,28 @@ var File_ipc_relay_relaypb_relay_proto protoreflect.FileDescriptor
 
 const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\n" +
-	"\x1dipc/relay/relaypb/relay.proto\x12\tssi.relay\"\x86\x01\n" +
+	"\x1dipc/relay/relaypb/relay.proto\x12\tssi.relay\"\x9a\x01\n" +
 	"\aRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\fR\aaddress\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x04 \x01(\x05R\x04type\x12%\n" +
-	"\x03who\x18\x05 \x01(\v2\x13.ssi.relay.IdentityR\x03who\"x\n" +
+	"\x03who\x18\x05 \x01(\v2\x13.ssi.relay.IdentityR\x03who\x12\x12\n" +
+	"\x04link\x18\x06 \x01(\x04R\x04link\"x\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\x04R\x04link\x12'\n" +
 	"\x04peer\x18\x03 \x01(\v2\x13.ssi.relay.IdentityR\x04peer\x12\x1b\n" +
-	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"l\n" +
+	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"6\n" +
+	"\bPosition\x12\x12\n" +
+	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xaa\x01\n" +
+	"\vDescription\x12,\n" +
+	"\arequest\x18\x01 \x01(\v2\x12.ssi.relay.RequestR\arequest\x12)\n" +
+	"\x06answer\x18\x02 \x01(\v2\x11.ssi.relay.AnswerR\x06answer\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\rR\x04node\x12\x16\n" +
+	"\x06dialed\x18\x04 \x01(\bR\x06dialed\x12\x16\n" +
+	"\x06shared\x18\x05 \x01(\bR\x06shared\"l\n" +
 	"\bIdentity\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
@@ -477,25 +625,29 @@ func file_ipc_relay_relaypb_relay_proto_rawDescGZIP() []byte {
 	return file_ipc_relay_relaypb_relay_proto_rawDescData
 }
 
-var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_ipc_relay_relaypb_relay_proto_goTypes = []any{
-	(*Request)(nil),  // 0: ssi.relay.Request
-	(*Answer)(nil),   // 1: ssi.relay.Answer
-	(*Identity)(nil), // 2: ssi.relay.Identity
-	(*Control)(nil),  // 3: ssi.relay.Control
-	(*File)(nil),     // 4: ssi.relay.File
+	(*Request)(nil),     // 0: ssi.relay.Request
+	(*Answer)(nil),      // 1: ssi.relay.Answer
+	(*Position)(nil),    // 2: ssi.relay.Position
+	(*Description)(nil), // 3: ssi.relay.Description
+	(*Identity)(nil),    // 4: ssi.relay.Identity
+	(*Control)(nil),     // 5: ssi.relay.Control
+	(*File)(nil),        // 6: ssi.relay.File
 }
 var file_ipc_relay_relaypb_relay_proto_depIdxs = []int32{
-	2, // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
-	2, // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
-	2, // 2: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
-	4, // 3: ssi.relay.Control.files:type_name -> ssi.relay.File
-	2, // 4: ssi.relay.File.peer:type_name -> ssi.relay.Identity
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4, // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
+	4, // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
+	0, // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
+	1, // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
+	4, // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
+	6, // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
+	4, // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_ipc_relay_relaypb_relay_proto_init() }
@@ -509,7 +661,7 @@ func file_ipc_relay_relaypb_relay_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_relay_relaypb_relay_proto_rawDesc), len(file_ipc_relay_relaypb_relay_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

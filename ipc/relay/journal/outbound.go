@@ -1,0 +1,170 @@
+package journal
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+const (
+	// Window is the number of unacknowledged bytes at which reading stops.
+	Window = 2 << 20
+	// overhead is the room in the log for what is sent with a full buffer: the paths of SCM_MAX_FD descriptors.
+	overhead = 1<<20 + align
+	// ControlSize has room for SCM_MAX_FD descriptors and for credentials.
+	ControlSize = 2 << 10
+)
+
+// outbound is the state of the direction from the program to the other node.
+type outbound struct {
+	end      uint64 // bytes that were ever appended to the log
+	reading  bool   // readResults is of a read whose data is not in the log
+	finished bool   // the log has its last frame
+}
+
+// readResults is written by the kernel.
+type readResults struct {
+	spliced int64 // an offset in the file
+	message sys.Mmsg
+	control [ControlSize]byte
+}
+
+// Message is the result of recvmsg(2). It is valid until the next Append.
+type Message struct {
+	Data, Control []byte
+	Flags         int
+}
+
+func (j *Journal) setReading(reading bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if reading {
+		j.head.reads.spliced, j.head.reads.message.Len = align, -1
+	}
+	j.head.out.update(func(o *outbound) { o.reading = reading })
+}
+
+func (j *Journal) outbound() outbound {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.head.out.get()
+}
+
+// Receive reads from a socket without blocking. limit returns the size of the read, and may use the buffer. The message
+// must be appended to the log before the next read.
+func (j *Journal) Receive(fd int, limit func(buffer []byte) (int, error)) (Message, error) {
+	j.setReading(true)
+	size, err := limit(j.buffer)
+	if r := &j.head.reads; err == nil {
+		for i := 0; i < size; i += 4 << 10 { // a page fault can fail after SIGKILL, which would discard a packet
+			j.buffer[i] = 0
+		}
+		err = r.message.Receive(fd, j.buffer[:size], r.control[:], nil, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	}
+	if err != nil {
+		j.setReading(false)
+	}
+	m, _ := j.Received()
+	return m, err
+}
+
+// Received returns the message that was read but is not in the log, if there is one.
+func (j *Journal) Received() (m Message, ok bool) {
+	r := &j.head.reads
+	if !j.outbound().reading || r.message.Len < 0 {
+		return m, false
+	}
+	control, _, flags := r.message.Received()
+	return Message{j.buffer[:r.message.Len], r.control[:control], flags}, true
+}
+
+// ReadPipe is like sys.Sluice.Read. The data must be appended to the log before the next read.
+func (j *Journal) ReadPipe(fd int) ([]byte, error) {
+	n, err := sys.Sluice(j.stage).ReadWith(j.fill, fd, j.buffer)
+	return j.buffer[:n], err
+}
+
+// fill reads into b, which starts the buffer. SIGKILL interrupts that only between pages, so no atomic write is split.
+func (j *Journal) fill(pipe int, b []byte) (int, error) {
+	j.setReading(true)
+	n, err := splice(pipe, j.fd(), &j.head.reads.spliced, len(b))
+	if n == 0 {
+		j.setReading(false)
+	}
+	return n, err
+}
+
+// Unlogged returns the data that the previous daemon took from its pipe but did not append. It counts as a read.
+func (j *Journal) Unlogged() ([]byte, error) {
+	if n := j.head.reads.spliced - align; j.outbound().reading && n > 0 {
+		return j.buffer[:n], nil
+	} else if sys.Unread(j.stage[0]) == 0 {
+		return nil, nil
+	}
+	n, err := j.fill(j.stage[0], j.buffer)
+	return j.buffer[:n], err
+}
+
+// Append adds frames to the log, and completes the last read. last says that no frame follows.
+func (j *Journal) Append(last bool, pieces ...[]byte) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	end, size := j.head.out.get().end, uint64(len(j.log))
+	for _, b := range pieces {
+		if end+uint64(len(b))-j.head.acked.Load() > size {
+			return errors.New("the journal is full")
+		}
+		copy(j.log, b[copy(j.log[end%size:], b):])
+		end += uint64(len(b))
+	}
+	j.head.out.update(func(o *outbound) { *o = outbound{end: end, finished: last} })
+	return nil
+}
+
+// Finished reports whether the log has its last frame.
+func (j *Journal) Finished() bool { return j.outbound().finished }
+
+// Logged returns the number of bytes that were ever appended, and how many of them are not acknowledged.
+func (j *Journal) Logged() (total, unacked uint64) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	total = j.head.out.get().end
+	return total, total - j.head.acked.Load()
+}
+
+// From returns the next part of the log from an offset, or false if the log does not have that offset. The bytes are
+// valid until they are acknowledged.
+func (j *Journal) From(offset uint64) (b []byte, ok bool) {
+	end, unacked := j.Logged()
+	if end-offset > unacked {
+		return nil, false
+	}
+	b = j.log[offset%uint64(len(j.log)):]
+	return b[:min(len(b), int(end-offset))], true
+}
+
+// Acknowledge discards the log up to an offset. It ignores an offset that the log does not have.
+func (j *Journal) Acknowledge(offset uint64) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if offset > j.head.acked.Load() && offset <= j.head.out.get().end {
+		j.head.acked.Store(offset)
+	}
+}
+
+// Trim frees the memory that holds no data.
+func (j *Journal) Trim() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	out := j.head.out.get()
+	if !out.reading {
+		j.free(align, len(j.buffer))
+	}
+	logAt, start := align+len(j.buffer), int(out.end%uint64(len(j.log)))
+	unused := len(j.log) - int(out.end-j.head.acked.Load())
+	first := min(unused, len(j.log)-start)
+	j.free(logAt+start, first)
+	j.free(logAt, unused-first)
+}

@@ -1,0 +1,115 @@
+package relay
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/journal"
+	"ssi/ipc/relay/relaypb"
+)
+
+// received is a message of a program, or a piece of its stream.
+type received struct {
+	heard
+	buffer *buffer // nil if data is in the journal
+	data   []byte
+	from   string
+}
+
+// A readLimit returns the size of the next read from a socket. It may overwrite room.
+type readLimit func(fd int, room []byte) (int, error)
+
+func streamLimit(fd int, _ []byte) (int, error) {
+	return min(max(sys.Unread(fd), smallSize), chunk), nil
+}
+
+func localStreamLimit(fd int, room []byte) (int, error) { return usock.Plain(fd, room[:chunk]) }
+
+func packetLimit(fd int, _ []byte) (int, error) {
+	size, err := usock.NextSize(fd)
+	return min(size, maxDatagram), err
+}
+
+// receive waits for a message. The caller gives it to forward.
+func (l *Link) receive(f *file, limit readLimit) (m received, err error) {
+	if l.resumable {
+		if old, ok := l.journal.Received(); ok {
+			m.heard, m.data = hearStale(old.Control), old.Data
+			return m, truncated(old)
+		}
+	}
+	if err := l.awaitRoom(); err != nil {
+		return m, err
+	}
+	err = f.read(func(fd int) (err error) {
+		// ECONNRESET means that the program has closed with data unread. What it has sent may follow.
+		if m, err = l.read(fd, limit); errors.Is(err, unix.ECONNRESET) {
+			m, err = l.read(fd, limit)
+		}
+		return err
+	})
+	return m, err
+}
+
+// read reads a message without waiting.
+func (l *Link) read(fd int, limit readLimit) (m received, err error) {
+	var got journal.Message
+	if l.resumable {
+		got, err = l.journal.Receive(fd, func(room []byte) (int, error) { return limit(fd, room) })
+	} else {
+		m.buffer = l.relay.pool.get()
+		got, m.from, err = readInto(m.buffer, fd, limit)
+	}
+	if err == nil {
+		m.heard, m.data, err = hear(got.Control), got.Data, truncated(got)
+	}
+	if err != nil {
+		usock.CloseAll(m.files)
+		l.relay.pool.put(m.buffer)
+	}
+	return m, err
+}
+
+// readInto is journal.Receive for a link that has no journal.
+func readInto(b *buffer, fd int, limit readLimit) (m journal.Message, from string, err error) {
+	control, data := b[:journal.ControlSize], b[journal.ControlSize:]
+	size, err := limit(fd, data)
+	if err != nil {
+		return m, "", err
+	} else if size > len(data) {
+		data = make([]byte, size)
+	}
+	n, c, flags, sender, err := unix.Recvmsg(fd, data[:size], control, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	if err != nil {
+		return m, "", err
+	}
+	return journal.Message{Data: data[:n], Control: control[:c], Flags: flags}, usock.NameOf(sender), nil
+}
+
+func truncated(m journal.Message) error {
+	if m.Flags&unix.MSG_TRUNC != 0 {
+		return refusal{fmt.Errorf("a message has more than %d bytes", len(m.Data))}
+	} else if m.Flags&unix.MSG_CTRUNC != 0 {
+		return refusal{errors.New("no room to receive the passed descriptors")}
+	}
+	return nil
+}
+
+// forward sends a message to the other node.
+func (l *Link) forward(m received, with *relaypb.Control) (err error) {
+	defer l.relay.pool.put(m.buffer)
+	if len(m.files) > 0 {
+		if with == nil {
+			with = &relaypb.Control{}
+		}
+		if with.Files, err = l.describe(m.files); err != nil {
+			return refusal{fmt.Errorf("process %d sent a descriptor that cannot be passed to another node: %w",
+				m.sender.Pid, err)}
+		}
+	}
+	return l.sendData(m.data, with)
+}

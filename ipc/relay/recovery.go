@@ -1,0 +1,162 @@
+package relay
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/journal"
+	"ssi/ipc/relay/relaypb"
+)
+
+// storedLinks is the name of the journals in PID 1's descriptor store.
+const storedLinks = "relayed links"
+
+// Restorer provides the functions of an End for a link that an earlier daemon had with node c.From. It must call
+// restore once.
+type Restorer func(c Call, dialed bool, restore func(End))
+
+// HandleRestore sets the Restorer of a kind, before Recover. Kinds whose Ends have no functions need none.
+func (r *Relay) HandleRestore(kind string, restorer Restorer) { r.restorers[kind] = restorer }
+
+// store creates the journal of a link and puts it in the descriptor store.
+func (l *Link) store(e End) error {
+	description, err := proto.Marshal(&relaypb.Description{Request: l.request(), Answer: l.answer(nil),
+		Node: uint32(l.node), Dialed: l.dialed, Shared: e.Shared})
+	if err != nil {
+		return err
+	}
+	size := maxDatagram
+	if l.call.Type == 0 || l.call.Type == unix.SOCK_STREAM {
+		size = chunk
+	}
+	j, err := journal.Create(description, size)
+	if err != nil {
+		return err
+	}
+	j.Advance(func(in *journal.Inbound) { in.Sender = unix.Ucred{Uid: nobody, Gid: nobody} })
+	var pending Leftover
+	if e.Pending != nil {
+		pending = *e.Pending
+	}
+	if l.call.Type == 0 {
+		err = errors.Join(j.AddStage(readOnly(e.FD)), j.SetPending(pending.Data))
+	}
+	if err == nil {
+		err = j.Store(l.relay.shelf, journal.Files{End: e.FD, Kept: -1}, pending.journal)
+	}
+	if err != nil {
+		j.Close()
+		return err
+	}
+	l.journal = j
+	return nil
+}
+
+// unstore removes the link's end from the descriptor store before that end is closed; see journal.Release.
+func (l *Link) unstore(kept int) {
+	if l.journal == nil {
+		return
+	}
+	if err := l.journal.Release(kept); err != nil {
+		l.relay.host.Log.Warn("a closing connection would not survive a crash of iod", "op", "relay",
+			"name", l.call.Name, "err", err)
+	}
+}
+
+// Recover takes over the links of the previous daemon. It must be called before the daemon serves. After an error, new
+// links do not survive a crash.
+func (r *Relay) Recover() (err error) {
+	if r.shelf, err = keeper.NewShelf(); err != nil {
+		return err
+	}
+	var leftovers, links []func()
+	err = r.host.Keep.Replace(storedLinks, r.shelf, func(set []*os.File) {
+		s, err := r.load(set)
+		if err != nil {
+			s.link.journal.Close()
+			usock.CloseAll([]int{s.files.End, s.files.Kept})
+			r.host.Log.Warn("a connection between nodes is lost", "op", "relay", "name", s.link.call.Name, "err", err)
+		} else if ended, _ := s.link.journal.Ended(); ended {
+			leftovers = append(leftovers, s.restore)
+		} else {
+			links = append(links, s.restore)
+		}
+	})
+	for _, restore := range append(leftovers, links...) { // a link may supersede a leftover
+		restore()
+	}
+	return err
+}
+
+// stored is a link that was found in the descriptor store.
+type stored struct {
+	link             *Link
+	files            journal.Files
+	shared           bool
+	pending, spilled [][]byte
+}
+
+// load reads a set of stored files, and stores them again. After an error, the caller closes the journal and the files.
+func (r *Relay) load(set []*os.File) (s stored, err error) {
+	j, files, text, err := journal.Open(set)
+	var d relaypb.Description
+	err = errors.Join(err, proto.Unmarshal(text, &d))
+	l := r.newLink(id.Node(d.Node), callFromWire(d.Request, id.Node(d.Node)))
+	l.journal, l.resumable, l.dialed = j, true, d.Dialed
+	l.setAnswer(d.Answer)
+	if s = (stored{link: l, files: files, shared: d.Shared}); err != nil {
+		return s, err
+	}
+	if s.pending, s.spilled, err = j.Queue(); err != nil {
+		return s, err
+	}
+	l.delivered.Store(j.Inbound().Offset)
+	l.closed.Store(j.Inbound().Closed)
+	return s, j.Store(r.shelf, files, nil)
+}
+
+func (s stored) restore() {
+	if restorer := s.link.relay.restorers[s.link.call.Kind]; restorer != nil {
+		restorer(s.link.call, s.link.dialed, s.join)
+	} else {
+		s.join(End{})
+	}
+}
+
+// join is Link.Join for a stored link.
+func (s stored) join(e End) {
+	l, r := s.link, s.link.relay
+	ended, lost := l.journal.Ended()
+	left := Leftover{FD: s.files.Kept, Data: s.spilled, Lost: lost}
+	if ended {
+		left.journal = l.journal
+		e.Keep(left)
+		return
+	}
+	e.FD, e.Shared = s.files.End, s.shared
+	l.side = l.newSide(e)
+	if p, is := l.side.(*pipe); is {
+		p.reads, p.pending, p.left = l.journal.Source(), s.pending, left
+	}
+	r.mu.Lock()
+	r.add(l)
+	r.recovered = append(r.recovered, l)
+	if r.mu.Unlock(); e.Joined != nil {
+		e.Joined(l)
+	}
+}
+
+// rerun is run for a link of the previous daemon.
+func (l *Link) rerun() {
+	if err := l.journal.Recover(l.ctx); err != nil {
+		l.fail(refusal{fmt.Errorf("recover from a crash of iod: %w", err)})
+	}
+	l.run()
+}

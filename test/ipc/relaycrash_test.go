@@ -1,0 +1,54 @@
+package ipc_test
+
+import (
+	"testing"
+
+	"ssi/internal/id"
+	"ssi/test/harness"
+)
+
+// TestRelaysSurvive checks every byte of busy sockets and FIFOs while the daemons on both sides are killed.
+func TestRelaysSurvive(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.Install("relayload.py")
+	c.Script(1, "mkfifo /srv/bulk /srv/lines")
+	roles := map[id.Node]string{1: "writer", 2: "server", 3: "client"}
+	for n, role := range roles {
+		c.Must(n, "mkdir", "/run/flows")
+		c.StartJob(n, "load", "nice /usr/bin/python3 -BS /srv/relayload.py "+role)
+	}
+	awaitProgress := func() {
+		for n, flows := range map[id.Node]string{2: "6", 3: "3"} {
+			if out := c.Must(n, "sh", "-c", `cd /run; rm -f flows/*
+until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, flows); out != "" {
+				t.Fatalf("the %s has ended: %s", roles[n], out)
+			}
+		}
+	}
+	for range harness.Rounds(1, 30) {
+		for _, victims := range [][]id.Node{{2}, {3}, {1, 2, 3}} {
+			awaitProgress()
+			for _, n := range victims {
+				c.KillDaemon(n, "iod")
+			}
+		}
+	}
+	awaitProgress()
+	c.StopDaemon(2, "iod")
+	c.KillDaemon(3, "iod")
+	c.KillDaemon(2, "iod")
+	awaitProgress()
+	c.Must(3, "pkill", "-TERM", "-P", "1", "-xf", "ssi iod")
+	c.KillNodeDaemon(2)
+	awaitProgress()
+	for n := range roles {
+		c.Must(n, "touch", "/run/enough")
+	}
+	for n, role := range roles {
+		if out := c.WaitJob(n, "load"); out != "" {
+			t.Errorf("the %s failed: %s", role, out)
+		}
+		c.WaitOutput(n, `echo journals: $(ls -l /proc/$(pgrep -P 1 -xf 'ssi iod')/fd | grep -c ssi-relay)`, "journals: 0")
+	}
+}

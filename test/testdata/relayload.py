@@ -1,0 +1,64 @@
+"""relayload.py ROLE: busy sockets and FIFOs whose every byte is checked. ROLE is server, client or writer.
+
+Each flow creates a file in /run/flows whenever it has received data, and runs until /run/enough exists."""
+import itertools, os, random, struct, sys, threading, traceback, zlib
+from socket import *
+
+NOISE, HEAD = random.randbytes(200000), struct.Struct("IIII")  # writer, number, size, checksum
+LAST = 1 << 31
+
+
+def send(write, sizes, writer=0):
+    for n in itertools.count():
+        last = os.path.exists("/run/enough")
+        body = NOISE[n % 999:n % 999 + random.choice(sizes)]
+        write(HEAD.pack(writer, n | LAST * last, len(body), zlib.crc32(body)) + body)
+        if last: return
+
+
+def check(name, read, writers=1):
+    counts = {}
+    while writers:
+        writer, n, size, checksum = HEAD.unpack(read(HEAD.size))
+        assert n & ~LAST == counts.get(writer, 0) and zlib.crc32(read(size)) == checksum, (name, writer, n, counts)
+        counts[writer], writers = n + 1, writers - n // LAST
+        if n % 50 == 0: open(f"/run/flows/{name}{writer}", "w").close()
+    assert read(1) == b"", name
+
+
+def start(f, *args): threading.Thread(target=f, args=args).start()
+
+
+def stream(name, s):
+    start(lambda: (send(s.sendall, [0, 9, 5000, 150000]), s.shutdown(SHUT_WR)))
+    start(check, name, s.makefile("rb").read)
+
+
+def packets(s):
+    """The header and the body, which may be empty, are separate packets."""
+    start(lambda: (send(lambda b: (s.send(b[:HEAD.size]), s.send(b[HEAD.size:])), [0, 9, 70000]), s.shutdown(SHUT_WR)))
+    start(check, "packets", lambda _: s.recv(80000))
+
+
+def fifo(name, sizes, writer=0):
+    f = open(name, "wb", buffering=0)
+    start(lambda: (send(f.write, sizes, writer), f.close()))
+
+
+threading.excepthook = lambda e: (traceback.print_exception(e.exc_value), os._exit(1))
+os.chdir("/srv")
+role, s, p = sys.argv[1], socket(AF_UNIX), socket(AF_UNIX, SOCK_SEQPACKET)
+if role == "server":
+    s.bind("stream"), s.listen(), p.bind("packets"), p.listen()
+    start(check, "bulk", open("bulk", "rb").read)
+    start(check, "lines", open("lines", "rb").read, 2)
+    s = s.accept()[0]
+    stream("passed", socket(fileno=recv_fds(s, 1, 1)[1][0])), stream("stream", s), packets(p.accept()[0])
+elif role == "client":
+    fifo("bulk", [9, 150000]), fifo("lines", [0, 9, 900, 4080])  # these wait for the server
+    s.connect("stream"), p.connect("packets")
+    ours, theirs = socketpair()
+    send_fds(s, [b"x"], [theirs.fileno()]), theirs.close()
+    stream("passed", ours), stream("stream", s), packets(p)
+else:
+    fifo("lines", [9, 3000], 1)
