@@ -77,18 +77,28 @@ func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 	return m, size, err
 }
 
-// Plain is how many bytes at most a read of a stream may take so that descriptors, if it gets any, were sent with its
-// first byte; it is len(room) if nothing is there. The socket has SO_PASSCRED.
-func Plain(fd int, room []byte) (int, error) {
-	var oob [unix.SizeofCmsghdr + 16]byte // for credentials, and no more
-	n, _, flags, _, err := unix.Recvmsg(fd, room, oob[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+// NextPiece returns how many bytes a read of a stream may take so that descriptors, if it gets any, were sent with its
+// first byte, and whether it may get any. size is len(room) if nothing is there. The socket has SO_PASSCRED.
+func NextPiece(fd int, room []byte) (size int, files bool, _ error) {
+	n, files, err := peekSize(fd, room, 0)
 	if err != nil || n == 0 {
-		return len(room), err
-	} else if flags&unix.MSG_CTRUNC == 0 {
-		return n, nil
+		return len(room), false, err
+	} else if !files {
+		return n, false, nil
 	}
 	plain, err := lastAt(fd, -1, room[:n])
-	return cmp.Or(plain, n), err
+	return cmp.Or(plain, n), plain == 0, err
+}
+
+// NextMessage is like NextSize, and also reports whether the message may have descriptors. The socket has SO_PASSCRED.
+func NextMessage(fd int) (size int, files bool, _ error) {
+	return peekSize(fd, []byte{0}, unix.MSG_TRUNC)
+}
+
+func peekSize(fd int, room []byte, flags int) (n int, files bool, err error) {
+	var oob [unix.SizeofCmsghdr + 16]byte // for credentials, and no more
+	n, _, flags, _, err = unix.Recvmsg(fd, room, oob[:], flags|unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	return n, flags&unix.MSG_CTRUNC != 0, err
 }
 
 // lastAt is where the last of the pieces begins that the kernel has in a part of a stream. That one cannot be copied

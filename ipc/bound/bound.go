@@ -46,6 +46,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	s := &sockets{host: h, relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	r.Handle(kind, connectHere)
+	r.HandleRestore(kind, s.restore)
 	h.API.Handle(special.MethodConnect, special.Serve(s.prepare))
 	h.API.Handle(special.MethodAdopt, api.Limited(true, api.Answers(s.adopt)))
 	return iod.Part{Name: "sockets with a path", Run: s.run}
@@ -74,6 +75,19 @@ func connectHere(_ context.Context, c relay.Call) (relay.End, error) {
 	defer func() { _ = unix.Close(file) }()
 	fd, err := relay.Connect(c.Who, c.Type, relay.PathOf(file))
 	return relay.End{FD: fd}, err
+}
+
+// restore is the relay.Restorer. The end of a datagram link that this node has dialed is a proxy.
+func (s *sockets) restore(c relay.Call, dialed bool, restore func(relay.End)) {
+	restore(relay.End{Joined: func(link *relay.Link) {
+		if !dialed || c.Type != unix.SOCK_DGRAM || link.Ending() {
+			return
+		}
+		if p, err := s.proxyFor(c); err == nil && p.link == nil { // else it serves only its connected senders
+			p.home.Store(uint32(c.From))
+			p.follow(link)
+		}
+	}})
 }
 
 // prepare makes ready what the kernel is about to look for.

@@ -129,14 +129,22 @@ func (p *proxy) open(link *relay.Link) error {
 	if err := link.Join(relay.End{FD: fd}); err != nil {
 		return err
 	}
+	p.follow(link)
+	return nil
+}
+
+// follow makes it a proxy for datagrams, which is closed when their link ends.
+func (p *proxy) follow(link *relay.Link) {
 	p.link = link
 	p.sockets.wg.Go(func() {
-		<-link.Done()
+		select {
+		case <-link.Done():
+		case <-p.sockets.ctx.Done():
+		}
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.close()
 	})
-	return nil
 }
 
 // listen accepts until nobody is expected any more.

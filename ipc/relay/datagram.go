@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
+	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
 )
 
@@ -23,7 +25,7 @@ import (
 // these senders that has a name has a socket that stands for it, so that replies find their way back.
 
 const (
-	maxSenders = 256
+	maxSenders = journal.MaxSenders
 	// lookTime is how often it is looked whether the far socket is still open: the kernel does not tell.
 	lookTime = 500 * time.Millisecond
 )
@@ -51,17 +53,49 @@ func (r *recent[T]) put(name string, v T) (gone T) {
 	return gone
 }
 
-// datagrams sends those of a socket to the other node, under the names that it is told.
-func (l *Link) datagrams(f *file, name func(received) string) error {
+// datagrams sends those of a socket to the other node, under a name or else that of their senders.
+func (l *Link) datagrams(f *file, name string) error {
 	for {
-		m, err := l.receive(f, packetLimit)
-		if err == nil {
-			err = l.forward(m, &relaypb.Control{Sender: senderToWire(m.sender), Name: []byte(name(m))})
+		err := f.read(func(fd int) error {
+			_, err := usock.NextSize(fd)
+			return err
+		})
+		if err == nil || errors.Is(err, unix.ECONNRESET) { // the peer has closed, but its replies may follow
+			err = l.datagram(f, name)
 		}
-		if err := l.lose(err); err != nil {
+		if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.ECONNRESET) {
 			return err
 		}
 	}
+}
+
+// datagram sends the datagram that the previous daemon has left, or else the next one of f unless f is nil.
+func (l *Link) datagram(f *file, name string) error {
+	l.reading.Lock()
+	defer l.reading.Unlock()
+	m, ok, err := l.unlogged()
+	if !ok {
+		if err = l.awaitRoom(); err != nil || f == nil {
+			return err
+		} else if l.resumable {
+			l.journal.SetLabel(name)
+		}
+		_, err = f.attempt(func(fd int) (err error) {
+			m, err = l.read(fd, packetLimit)
+			return err
+		})
+		m.from = cmp.Or(name, m.from)
+	}
+	if err == nil {
+		if p, is := l.side.(*proxy); is {
+			p.remember(m.from, m.sender)
+		}
+		err = l.forward(m, &relaypb.Control{Sender: senderToWire(m.sender), Name: []byte(m.from)})
+	}
+	if err != nil && l.resumable {
+		_ = l.journal.Append(false) // discards the datagram; it needs no room
+	}
+	return l.lose(err)
 }
 
 // lose logs a refusal, which costs one datagram: the link is that of other senders, too.
@@ -86,7 +120,7 @@ type proxy struct {
 	successor int // sends the replies once the socket is closed; else -1
 
 	mu      sync.Mutex
-	senders recent[unix.Ucred] // that have a path
+	senders recent[pathSender]
 }
 
 func newProxy(l *Link, fd int) side {
@@ -101,14 +135,34 @@ func (p *proxy) produce() error {
 	defer retrier.Wait()
 	defer close(stop)
 	defer p.close()
-	return p.link.datagrams(p.file, func(m received) string {
-		if m.from != "" && !usock.Abstract(m.from) {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.senders.put(m.from, m.sender)
+	if err := p.link.datagram(nil, ""); err != nil {
+		return err
+	}
+	return p.link.datagrams(p.file, "")
+}
+
+// pathSender is who has sent from a socket with a path.
+type pathSender struct {
+	unix.Ucred
+	slot int // in the journal
+}
+
+// remember notes a sender for find.
+func (p *proxy) remember(name string, who unix.Ucred) {
+	if name == "" || usock.Abstract(name) {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s, known := p.senders.byName[name]
+	if !known && p.link.resumable {
+		if s.slot = p.link.journal.FreeSender(); s.slot < 0 { // put evicts the oldest
+			s.slot = p.senders.byName[p.senders.order[0]].slot
 		}
-		return m.from
-	})
+	}
+	if p.senders.put(name, pathSender{who, s.slot}); p.link.resumable && (!known || s.Ucred != who) {
+		p.link.journal.SetSender(s.slot, name, who)
+	}
 }
 
 // find opens the path of a sender, as that sees it. The role may write to any socket, so it must be the sender's own.
@@ -155,7 +209,20 @@ type senders struct {
 	wg        sync.WaitGroup
 
 	mu    sync.Mutex
-	named recent[*file]
+	named recent[*standIn]
+}
+
+// standIn is the socket that stands for a sender with a name.
+type standIn struct {
+	*file
+	stored *attachment
+}
+
+func (s *standIn) close() {
+	if s != nil {
+		s.stored.drop()
+		s.file.close()
+	}
 }
 
 func newSenders(l *Link, fd int) side {
@@ -167,13 +234,14 @@ func newSenders(l *Link, fd int) side {
 
 // produce only waits for the end: the sockets of the senders have goroutines of their own.
 func (s *senders) produce() error {
+	s.link.fail(s.link.datagram(nil, ""))
 	for open := true; open && retry.Pause(s.accepting, lookTime) == nil; {
 		open = s.peerOpen()
 	}
 	for range retry.Until(s.closed, firstRetry, lastRetry) { // the program may have sent replies before it closed
 		s.mu.Lock()
 		named := slices.Collect(maps.Values(s.named.byName))
-		if s.mu.Unlock(); !slices.ContainsFunc(named, (*file).readable) {
+		if s.mu.Unlock(); !slices.ContainsFunc(named, (*standIn).readable) {
 			break
 		}
 	}
@@ -197,6 +265,9 @@ func (f *file) readable() (is bool) {
 }
 
 func (s *senders) deliver(data []byte, with *relaypb.Control) error {
+	if _, sent := s.link.journal.Rest(data); sent {
+		return nil
+	}
 	files, err := s.link.reopen(with.GetFiles())
 	if err != nil {
 		return s.link.lose(err)
@@ -210,7 +281,7 @@ func (s *senders) deliver(data []byte, with *relaypb.Control) error {
 			if f != s.unnamed && sys.Events(fd, unix.POLLIN) != 0 && !s.peerOpen() {
 				return unix.ECONNREFUSED
 			}
-			_, err := s.voice.send(nil, fd, data, files, "")
+			_, err := s.voice.send(s.link.journal, fd, data, files, "")
 			return err
 		})
 	}
@@ -231,7 +302,7 @@ func (s *senders) of(name string) (*file, error) {
 		s.named.put(name, f)
 	}
 	if s.mu.Unlock(); f != nil {
-		return f, nil
+		return f.file, nil
 	}
 	end, err := s.link.dialHere(s.closed)
 	if err != nil {
@@ -241,21 +312,43 @@ func (s *senders) of(name string) (*file, error) {
 		_ = unix.Bind(end.FD, &unix.SockaddrUnix{}) // it is too long or taken: the kernel makes one up
 	}
 	_ = unix.SetsockoptInt(end.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
-	f = s.link.relay.newFile(end.FD)
+	f = &standIn{file: s.link.relay.newFile(end.FD)}
+	f.stored, err = s.link.attach(end.FD, &relaypb.Attachment{Role: relaypb.Attachment_SENDER, Name: []byte(name)})
+	if err != nil {
+		s.link.warnUnstored(err)
+	}
 	s.mu.Lock()
 	gone := f
 	if s.closed.Err() == nil {
 		gone = s.named.put(name, f)
-		s.wg.Go(func() {
-			if err := s.link.datagrams(f, func(received) string { return name }); !errors.Is(err, os.ErrClosed) {
-				s.link.fail(err)
-			}
-		})
+		s.serve(name, f)
 	}
-	if s.mu.Unlock(); gone != nil {
-		gone.close()
+	s.mu.Unlock()
+	gone.close()
+	return f.file, nil
+}
+
+// serve starts sending the replies to a sender. It is called with mu.
+func (s *senders) serve(name string, f *standIn) {
+	s.wg.Go(func() {
+		if err := s.link.datagrams(f.file, name); !errors.Is(err, os.ErrClosed) {
+			s.link.fail(err)
+		}
+	})
+}
+
+// restore adds a socket of the previous daemon, which recover then serves.
+func (s *senders) restore(a *attachment) {
+	s.named.put(string(a.Name), &standIn{s.link.relay.newFile(a.fd), a}).close()
+}
+
+func (s *senders) recover() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, f := range s.named.byName {
+		s.serve(name, f)
 	}
-	return f, nil
+	return nil
 }
 
 func (s *senders) end()    {}
@@ -265,10 +358,11 @@ func (s *senders) close() {
 	s.mu.Lock()
 	s.stop()
 	named := s.named.byName
-	s.named = recent[*file]{}
+	s.named = recent[*standIn]{}
 	s.mu.Unlock()
 	for _, f := range named {
 		f.close()
 	}
+	s.unnamed.use(func(int) { s.link.unstore(-1) })
 	s.unnamed.close()
 }

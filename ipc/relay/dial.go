@@ -32,7 +32,7 @@ func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 	ctx, cancel := r.host.WithTimeout(iod.ThroughOutages(ctx), dialTime)
 	defer cancel()
 	l := r.newLink(n, c)
-	if r.shelf != nil && c.Type != unix.SOCK_DGRAM {
+	if r.shelf != nil && (c.Type != unix.SOCK_DGRAM || r.restorers[c.Kind] != nil) {
 		l.number = rand.Uint64() | 1
 		defer r.announce(l.number)()
 	}

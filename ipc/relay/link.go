@@ -44,7 +44,8 @@ type Link struct {
 	call     Call
 	dialed   bool // by this node
 	number   uint64
-	frames   *frames // reads stream; nil until a recovered link has reconnected
+	frames   *frames    // reads stream; nil until a recovered link has reconnected
+	reading  sync.Mutex // is held from reading a datagram until it is sent
 	writing  sync.Mutex
 	release  func() bool
 	ctx      context.Context // ends when it is broken off
@@ -54,12 +55,13 @@ type Link struct {
 	done     chan struct{}
 
 	// See resume.go.
-	resumable   bool
-	journal     *journal.Journal       // set before side if the link is resumable
-	users       sync.WaitGroup         // of journal, other than run
-	out         atomic.Pointer[output] // nil after a failure
-	delivered   atomic.Uint64          // a copy of journal.Inbound.Offset
-	room, syncs chan struct{}          // wake awaitRoom and tend
+	resumable       bool
+	journal         *journal.Journal       // set before side if the link is resumable
+	users           sync.WaitGroup         // of journal, other than run
+	out             atomic.Pointer[output] // nil after a failure
+	delivered       atomic.Uint64          // a copy of journal.Inbound.Offset
+	room, syncs     chan struct{}          // wake awaitRoom and tend
+	peeked, fetched []*attachment          // of the messages that are being read and delivered; see transit.go
 
 	mu     sync.Mutex
 	stream ics.Stream // on which it receives, and at first sends
@@ -150,17 +152,20 @@ func (l *Link) abort(cause error) {
 
 func (l *Link) finish() {
 	l.users.Wait()
-	if p, is := l.joined().(*pipe); is {
-		p.left.journal = l.journal
-		p.handOver()
-	} else {
-		l.journal.Close()
-	}
-	if p, is := l.joined().(*proxy); is { // its name is free, but it counts as a link while it has replies
-		close(l.done)
-		p.linger()
-	} else {
+	closeAll(&l.peeked)
+	closeAll(&l.fetched)
+	switch s := l.joined().(type) {
+	case *pipe:
 		defer close(l.done)
+		s.left.journal = l.journal
+		s.handOver()
+	case *proxy: // its name is free, but it counts as a link while it has replies
+		close(l.done)
+		s.linger()
+		l.journal.Close()
+	default:
+		defer close(l.done)
+		l.journal.Close()
 	}
 	l.relay.forget(l)
 }
@@ -203,7 +208,7 @@ type refusal struct{ error }
 
 // fail breaks the link off if there is an error.
 func (l *Link) fail(err error) {
-	if errors.As(err, &refusal{}) && l.ctx.Err() == nil {
+	if (errors.As(err, &refusal{}) || errors.Is(err, journal.ErrUnknown)) && l.ctx.Err() == nil {
 		l.relay.host.Log.Warn("a connection between nodes is closed", "op", "relay", "name", l.call.Name,
 			"peer", l.node, "err", err, "todo", "run both programs on one node")
 	}
@@ -215,9 +220,13 @@ func (l *Link) fail(err error) {
 // consume passes on what the other node sends, to the end.
 func (l *Link) consume() error {
 	p, isPipe := l.side.(*pipe)
-	deaf := isPipe && p.replay() != nil
-	if deaf {
-		if err := l.tellDeaf(); err != nil {
+	deaf := false
+	if isPipe {
+		err := p.replay()
+		if deaf = errors.Is(err, unix.EPIPE); deaf {
+			err = l.tellDeaf()
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -31,8 +32,14 @@ const (
 
 // offer is a descriptor that waits to be dialed.
 type offer struct {
-	fd   int
-	link *Link // that has told of it
+	fd     int
+	link   *Link // that has told of it
+	stored *attachment
+}
+
+func (o offer) close() {
+	o.stored.drop()
+	_ = unix.Close(o.fd)
 }
 
 // describe takes descriptors, whatever the error is.
@@ -40,7 +47,7 @@ func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 	defer usock.CloseAll(fds)
 	for _, fd := range fds {
 		if fd < 0 {
-			l.logUnusable(errors.New("iod crashed while it had the descriptor"))
+			l.logUnusable(errCrashed)
 			files = append(files, describeUnusable())
 			continue
 		}
@@ -109,14 +116,23 @@ func (l *Link) describePipe(fd int, f *relaypb.File) error {
 
 // offer takes the descriptor, whatever the error is.
 func (l *Link) offer(fd int, f *relaypb.File) error {
-	r := l.relay
+	r, o := l.relay, offer{fd: fd, link: l}
+	if f.Offer = rand.Uint64() | 1; l.resumable {
+		note := &relaypb.Attachment{Role: relaypb.Attachment_OFFERED, Number: f.Offer}
+		note.Offset, _ = l.journal.Logged()
+		var err error
+		if o.stored, err = l.attach(fd, note); err != nil {
+			o.close()
+			return err
+		}
+	}
 	r.mu.Lock()
 	full := len(r.offers) >= maxLinks
-	if f.Offer = rand.Uint64() | 1; !full {
-		r.offers[f.Offer] = offer{fd, l}
+	if !full {
+		r.offers[f.Offer] = o
 	}
 	if r.mu.Unlock(); full {
-		_ = unix.Close(fd)
+		o.close()
 		return unix.ETOOMANYREFS
 	}
 	return nil
@@ -126,14 +142,23 @@ func (l *Link) offer(fd int, f *relaypb.File) error {
 func (r *Relay) takeOffer(_ context.Context, c Call) (End, error) {
 	var number uint64
 	wire.Decode(c.Address, &number) // else it is 0, which none has
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	o, there := r.offers[number]
-	if !there || o.link.node != c.From {
+	o, there := r.removeOffer(c.From, number)
+	if !there {
 		return End{}, unix.EBADF
 	}
-	delete(r.offers, number)
+	o.stored.drop()
 	return End{FD: o.fd, Shared: c.Type != 0}, nil
+}
+
+// removeOffer removes and returns an offer that was sent to node n.
+func (r *Relay) removeOffer(n id.Node, number uint64) (o offer, there bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if o, there = r.offers[number]; !there || o.link.node != n {
+		return o, false
+	}
+	delete(r.offers, number)
+	return o, true
 }
 
 // describeFile makes sure that a name is the file's for all users, and gives no more than the descriptor does.
@@ -191,7 +216,9 @@ func networked(fd int) bool {
 func (l *Link) reopen(files []*relaypb.File) (fds []int, err error) {
 	for _, f := range files {
 		reopen := l.reopenFile
-		if f.Offer != 0 {
+		if f.Offer != 0 && l.resumable {
+			reopen = l.fetchResumable
+		} else if f.Offer != 0 {
 			reopen = l.fetch
 		}
 		fd, err := reopen(f)
@@ -236,28 +263,38 @@ func (l *Link) reopenFile(f *relaypb.File) (int, error) {
 
 // fetch dials an offer, and returns the receiver's end of it.
 func (l *Link) fetch(f *relaypb.File) (int, error) {
-	var ends [2]int // the receiver's, the link's
-	var err error
+	ends, err := endsFor(f)
+	if err != nil {
+		return -1, err
+	}
+	passed, err := l.relay.Dial(l.ctx, l.node, l.passedCall(f.Offer, int(f.Type)))
+	if err != nil {
+		usock.CloseAll(ends[:])
+		return -1, err
+	}
+	if err = passed.Join(End{FD: ends[1]}); err != nil {
+		_ = unix.Close(ends[0])
+		return -1, err
+	}
+	return ends[0], nil
+}
+
+func (l *Link) passedCall(offer uint64, kind int) Call {
+	return Call{Kind: kindPassed, Type: kind, Who: Nobody(), Address: wire.Append(nil, offer),
+		Name: "passed by " + l.call.Name}
+}
+
+// endsFor returns the receiver's end and the link's end for an offer.
+func endsFor(f *relaypb.File) (ends [2]int, err error) {
 	if f.Type != 0 {
 		ends, err = pairAs(identityFromWire(f.Peer), int(f.Type))
 	} else if err = unix.Pipe2(ends[:], unix.O_CLOEXEC); f.Flags&unix.O_ACCMODE == unix.O_WRONLY {
 		ends[0], ends[1] = ends[1], ends[0]
 	}
-	if err != nil {
-		return -1, err
+	if err == nil {
+		_ = unix.SetNonblock(ends[0], f.Flags&unix.O_NONBLOCK != 0) // it is open
 	}
-	passed, err := l.relay.Dial(l.ctx, l.node, Call{Kind: kindPassed, Type: int(f.Type), Who: Nobody(),
-		Address: wire.Append(nil, f.Offer), Name: "passed by " + l.call.Name})
-	if err != nil {
-		usock.CloseAll(ends[:])
-		return -1, err
-	}
-	err = cmp.Or(passed.Join(End{FD: ends[1]}), unix.SetNonblock(ends[0], f.Flags&unix.O_NONBLOCK != 0))
-	if err != nil {
-		_ = unix.Close(ends[0])
-		return -1, err
-	}
-	return ends[0], nil
+	return ends, err
 }
 
 // pairAs is socketpair(2) as who, whom both ends take for their peer.

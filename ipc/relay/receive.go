@@ -6,7 +6,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
@@ -20,27 +19,28 @@ type received struct {
 	from   string
 }
 
-// A readLimit returns the size of the next read from a socket. It may overwrite room.
-type readLimit func(fd int, room []byte) (int, error)
+// A readLimit returns the size of the next read from a socket, and whether that may get descriptors. It may overwrite
+// room.
+type readLimit func(fd int, room []byte) (size int, files bool, _ error)
 
-func streamLimit(fd int, _ []byte) (int, error) {
-	return min(max(sys.Unread(fd), smallSize), chunk), nil
+func streamLimit(int, []byte) (int, bool, error) { return chunk, false, nil }
+
+func localStreamLimit(fd int, room []byte) (int, bool, error) {
+	return usock.NextPiece(fd, room[:chunk])
 }
 
-func localStreamLimit(fd int, room []byte) (int, error) { return usock.Plain(fd, room[:chunk]) }
-
-func packetLimit(fd int, _ []byte) (int, error) {
-	size, err := usock.NextSize(fd)
-	return min(size, maxDatagram), err
+func packetLimit(fd int, room []byte) (int, bool, error) {
+	size, files, err := usock.NextMessage(fd)
+	for i := 0; i < min(size, len(room)); i += smallSize {
+		room[i] = 0 // a page fault can fail after SIGKILL, and the kernel would then discard the packet
+	}
+	return min(max(size, len(room)), maxDatagram), files, err
 }
 
 // receive waits for a message. The caller gives it to forward.
 func (l *Link) receive(f *file, limit readLimit) (m received, err error) {
-	if l.resumable {
-		if old, ok := l.journal.Received(); ok {
-			m.heard, m.data = hearStale(old.Control), old.Data
-			return m, truncated(old)
-		}
+	if m, ok, err := l.unlogged(); ok {
+		return m, err
 	}
 	if err := l.awaitRoom(); err != nil {
 		return m, err
@@ -59,13 +59,20 @@ func (l *Link) receive(f *file, limit readLimit) (m received, err error) {
 func (l *Link) read(fd int, limit readLimit) (m received, err error) {
 	var got journal.Message
 	if l.resumable {
-		got, err = l.journal.Receive(fd, func(room []byte) (int, error) { return limit(fd, room) })
+		closeAll(&l.peeked)
+		got, err = l.journal.Receive(fd, func(room []byte) (int, error) {
+			size, files, err := limit(fd, room)
+			if err == nil && files {
+				err = l.peekFiles(fd)
+			}
+			return size, err
+		})
 	} else {
 		m.buffer = l.relay.pool.get()
-		got, m.from, err = readInto(m.buffer, fd, limit)
+		got, err = readInto(m.buffer, fd, limit)
 	}
 	if err == nil {
-		m.heard, m.data, err = hear(got.Control), got.Data, truncated(got)
+		m.heard, m.data, m.from, err = hear(got.Control), got.Data, got.From, truncated(got)
 	}
 	if err != nil {
 		usock.CloseAll(m.files)
@@ -75,19 +82,19 @@ func (l *Link) read(fd int, limit readLimit) (m received, err error) {
 }
 
 // readInto is journal.Receive for a link that has no journal.
-func readInto(b *buffer, fd int, limit readLimit) (m journal.Message, from string, err error) {
+func readInto(b *buffer, fd int, limit readLimit) (m journal.Message, err error) {
 	control, data := b[:journal.ControlSize], b[journal.ControlSize:]
-	size, err := limit(fd, data)
+	size, _, err := limit(fd, data)
 	if err != nil {
-		return m, "", err
+		return m, err
 	} else if size > len(data) {
 		data = make([]byte, size)
 	}
 	n, c, flags, sender, err := unix.Recvmsg(fd, data[:size], control, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
-		return m, "", err
+		return m, err
 	}
-	return journal.Message{Data: data[:n], Control: control[:c], Flags: flags}, usock.NameOf(sender), nil
+	return journal.Message{Data: data[:n], Control: control[:c], Flags: flags, From: usock.NameOf(sender)}, nil
 }
 
 func truncated(m journal.Message) error {
@@ -102,6 +109,7 @@ func truncated(m journal.Message) error {
 // forward sends a message to the other node.
 func (l *Link) forward(m received, with *relaypb.Control) (err error) {
 	defer l.relay.pool.put(m.buffer)
+	defer closeAll(&l.peeked)
 	if len(m.files) > 0 {
 		if with == nil {
 			with = &relaypb.Control{}

@@ -22,7 +22,8 @@ const storedLinks = "relayed links"
 // restore once.
 type Restorer func(c Call, dialed bool, restore func(End))
 
-// HandleRestore sets the Restorer of a kind, before Recover. Kinds whose Ends have no functions need none.
+// HandleRestore sets the Restorer of a kind, before Recover. A kind needs one if its Ends have functions. Without
+// one, its datagram links are not resumable, because they occupy a name.
 func (r *Relay) HandleRestore(kind string, restorer Restorer) { r.restorers[kind] = restorer }
 
 // store creates the journal of a link and puts it in the descriptor store.
@@ -65,19 +66,27 @@ func (l *Link) unstore(kept int) {
 		return
 	}
 	if err := l.journal.Release(kept); err != nil {
-		l.relay.host.Log.Warn("a closing connection would not survive a crash of iod", "op", "relay",
-			"name", l.call.Name, "err", err)
+		l.warnUnstored(err)
 	}
 }
 
-// Recover takes over the links of the previous daemon. It must be called before the daemon serves. After an error, new
-// links do not survive a crash.
+func (l *Link) warnUnstored(err error) {
+	l.relay.host.Log.Warn("a descriptor would not survive a crash of iod", "op", "relay", "name", l.call.Name,
+		"err", err)
+}
+
+// Recover takes over the links of the previous daemon. It must be called before the daemon serves.
 func (r *Relay) Recover() (err error) {
 	if r.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}
 	var leftovers, links []func()
-	err = r.host.Keep.Replace(storedLinks, r.shelf, func(set []*os.File) {
+	var attachments [][]*os.File
+	err = r.host.Keep.EachSet(storedLinks, func(set []*os.File) {
+		if len(set) == attachmentSize {
+			attachments = append(attachments, set)
+			return
+		}
 		s, err := r.load(set)
 		if err != nil {
 			s.link.journal.Close()
@@ -92,7 +101,10 @@ func (r *Relay) Recover() (err error) {
 	for _, restore := range append(leftovers, links...) { // a link may supersede a leftover
 		restore()
 	}
-	return err
+	for _, set := range attachments {
+		err = errors.Join(err, r.reattach(set))
+	}
+	return errors.Join(err, r.host.Keep.PutShelf(storedLinks, r.shelf))
 }
 
 // stored is a link that was found in the descriptor store.
@@ -144,6 +156,11 @@ func (s stored) join(e End) {
 	l.side = l.newSide(e)
 	if p, is := l.side.(*pipe); is {
 		p.reads, p.pending, p.left = l.journal.Source(), s.pending, left
+	} else if p, is := l.side.(*proxy); is {
+		p.successor = s.files.Kept
+		if e.FD < 0 { // it has no name any more, and only sends its replies
+			e.Joined = nil
+		}
 	}
 	r.mu.Lock()
 	r.add(l)
@@ -155,7 +172,11 @@ func (s stored) join(e End) {
 
 // rerun is run for a link of the previous daemon.
 func (l *Link) rerun() {
-	if err := l.journal.Recover(l.ctx); err != nil {
+	err := l.journal.Recover(l.ctx)
+	if s, is := l.side.(interface{ recover() error }); is && err == nil {
+		err = s.recover()
+	}
+	if err != nil {
 		l.fail(refusal{fmt.Errorf("recover from a crash of iod: %w", err)})
 	}
 	l.run()

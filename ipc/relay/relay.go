@@ -21,7 +21,6 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
-	"ssi/internal/usock"
 )
 
 const (
@@ -83,6 +82,7 @@ type Relay struct {
 	ctx       context.Context // ends with Run
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
+	linking   sync.Mutex // is held while an offer becomes a link
 
 	mu      sync.Mutex
 	users   rate.Shares // counts links by the user who dialed
@@ -196,15 +196,17 @@ func (r *Relay) forget(l *Link) {
 	r.mu.Lock()
 	delete(r.links, l.number)
 	r.users.Remove(l.call.Who.EUID)
-	var left []int
+	var left []offer
 	maps.DeleteFunc(r.offers, func(_ uint64, o offer) bool {
 		if o.link == l {
-			left = append(left, o.fd)
+			left = append(left, o)
 		}
 		return o.link == l
 	})
 	r.mu.Unlock()
-	usock.CloseAll(left)
+	for _, o := range left {
+		o.close()
+	}
 	if !l.resumable {
 		l.release()
 		r.wg.Done()

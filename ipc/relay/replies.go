@@ -1,12 +1,14 @@
 package relay
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/retry"
 	"ssi/internal/usock"
@@ -18,26 +20,87 @@ const firstRetry, lastRetry = 100 * time.Microsecond, 20 * time.Millisecond
 
 // deliver sends a reply, or queues it until its receiver has room. It waits while the queue is full.
 func (p *proxy) deliver(data []byte, with *relaypb.Control) error {
+	if _, sent := p.link.journal.Rest(data); sent {
+		return nil
+	}
 	files, err := p.link.reopen(with.GetFiles())
 	if err != nil {
 		return p.link.lose(err)
 	}
-	data = slices.Clone(data)
+	r := &reply{Reply: &relaypb.Reply{With: with, Data: slices.Clone(data)}, files: files, slot: -1}
 	p.replying.Lock()
-	p.replies.Add(usock.Outgoing{To: string(with.GetName()), Size: len(data), Files: files,
-		Send: func() bool { return p.reply(data, files, with) }})
-	queued, full := !p.replies.Empty(), p.replies.Full()
-	p.replying.Unlock()
-	if full {
+	defer p.replying.Unlock()
+	if p.replies.Full() {
+		p.replying.Unlock()
 		p.flushUntil(func() bool { return !p.replies.Full() })
+		p.replying.Lock()
 	}
-	if queued {
-		select {
-		case p.queued <- struct{}{}:
-		default:
+	if p.add(r); r.sent || !p.link.resumable {
+		return nil
+	}
+	record, _ := proto.Marshal(r.Reply) // it has been decoded
+	r.slot, err = p.link.journal.Hold(record)
+	return err
+}
+
+// reply is a datagram from the far socket.
+type reply struct {
+	*relaypb.Reply
+	files []int
+	slot  int // in the journal, or -1
+	sent  bool
+}
+
+// add sends or queues a reply. It is called with p.replying.
+func (p *proxy) add(r *reply) {
+	send := func() bool {
+		r.sent = p.reply(r.Data, r.files, r.With)
+		return r.sent
+	}
+	p.replies.Add(usock.Outgoing{To: string(r.With.GetName()), Size: len(r.Data), Files: r.files, Send: func() bool {
+		if r.slot < 0 {
+			return send()
+		}
+		return p.link.journal.SendHeld(r.slot, send)
+	}})
+	if !r.sent {
+		wake(p.queued)
+	}
+}
+
+// recover takes over the senders and the queued replies of the previous daemon.
+func (p *proxy) recover() error {
+	j := p.link.journal
+	p.mu.Lock()
+	for slot := range maxSenders {
+		if name, who := j.Sender(slot); name != "" {
+			p.senders.put(name, pathSender{who, slot})
 		}
 	}
-	return nil
+	p.mu.Unlock()
+	if m, ok := j.Received(); ok { // its sender's slot may have been changing
+		p.remember(m.From, hearStale(m.Control).sender)
+	}
+	held, err := j.RecoverHeld()
+	for _, h := range held {
+		r := &reply{Reply: new(relaypb.Reply), slot: h.Slot}
+		if err := proto.Unmarshal(h.Record, r.Reply); err != nil {
+			return err
+		}
+		for i, f := range r.With.GetFiles() {
+			if f.Offer != 0 { // only the previous daemon had the receiver's end
+				p.link.logUnusable(errCrashed)
+				r.With.Files[i] = describeUnusable()
+			}
+		}
+		if r.files, err = p.link.reopen(r.With.GetFiles()); err != nil {
+			return err
+		}
+		p.replying.Lock()
+		p.add(r)
+		p.replying.Unlock()
+	}
+	return err
 }
 
 // reply is the Send of a usock.Outgoing. A reply to a socket that no longer exists is dropped.
@@ -53,7 +116,7 @@ func (p *proxy) reply(data []byte, files []int, with *relaypb.Control) bool {
 	}
 	var err error
 	p.voice.become(with.GetSender())
-	send := func(fd int) { _, err = p.voice.send(nil, fd, data, files, to) }
+	send := func(fd int) { _, err = p.voice.send(p.link.journal, fd, data, files, to) }
 	if !p.use(send) && p.successor >= 0 {
 		send(p.successor)
 	}
@@ -86,6 +149,7 @@ func (p *proxy) close() {
 		})
 		p.replies.Flush()
 	}
+	p.use(func(int) { p.link.unstore(p.successor) })
 	p.file.close()
 }
 
@@ -96,7 +160,11 @@ func (p *proxy) linger() {
 	left := p.replies
 	p.replies = usock.Backlog{}
 	p.replying.Unlock()
-	if n := left.Drain(p.link.relay.ctx); n > 0 {
+	ctx := p.link.relay.ctx
+	if p.link.resumable { // see Relay.run
+		ctx = context.WithoutCancel(ctx)
+	}
+	if n := left.Drain(ctx); n > 0 {
 		_ = p.link.lose(refusal{fmt.Errorf("iod is stopping before %d replies could be delivered", n)})
 	}
 	_ = unix.Close(p.successor)

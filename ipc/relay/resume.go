@@ -112,6 +112,7 @@ func (l *Link) hold() error {
 
 // hold finds and holds a link with node n.
 func (r *Relay) hold(n id.Node, number uint64) (*Link, error) {
+	r.linkOffer(n, number)
 	r.mu.Lock()
 	l, dialing := r.links[number], r.dialing[number]
 	r.mu.Unlock()
@@ -173,7 +174,7 @@ func (l *Link) flush() {
 	}
 }
 
-// awaitRoom waits until the log has room for another read from a file.
+// awaitRoom waits until the log has room for another read.
 func (l *Link) awaitRoom() error {
 	for l.resumable {
 		if _, unacked := l.journal.Logged(); unacked < journal.Window {
@@ -208,6 +209,7 @@ func (l *Link) advance(size int, with *relaypb.Control) {
 			in.Sender = unix.Ucred{Pid: who.Pid, Uid: who.Uid, Gid: who.Gid}
 		}
 	})
+	closeAll(&l.fetched)
 	if l.delivered.Add(uint64(size))%ackBytes < uint64(size) {
 		wake(l.syncs)
 	}

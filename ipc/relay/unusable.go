@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"errors"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -11,6 +12,8 @@ import (
 
 // A descriptor that cannot cross nodes is replaced by one on which all I/O fails with EBADF. The message and the
 // connection survive, and the receiver gets an error where it uses the descriptor.
+
+var errCrashed = errors.New("iod crashed while it had the descriptor")
 
 // describeUnusable describes such a replacement. Nodes that do not know isUnusable open /dev/null with O_PATH.
 func describeUnusable() *relaypb.File {

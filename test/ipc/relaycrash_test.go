@@ -19,9 +19,9 @@ func TestRelaysSurvive(t *testing.T) {
 		c.StartJob(n, "load", "nice /usr/bin/python3 -BS /srv/relayload.py "+role)
 	}
 	awaitProgress := func() {
-		for n, flows := range map[id.Node]string{2: "6", 3: "3"} {
+		for _, n := range []id.Node{2, 3} {
 			if out := c.Must(n, "sh", "-c", `cd /run; rm -f flows/*
-until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, flows); out != "" {
+until [ $(ls flows | wc -l) = 5 -o -s load ]; do sleep 0.02; done; cat load`); out != "" {
 				t.Fatalf("the %s has ended: %s", roles[n], out)
 			}
 		}

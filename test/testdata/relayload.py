@@ -40,6 +40,43 @@ def packets(s):
     start(check, "packets", lambda _: s.recv(80000))
 
 
+def datagrams(name, own):
+    """Echoes come in bursts that exceed the socket's queue."""
+    s = socket(AF_UNIX, SOCK_DGRAM)
+    s.bind(own)
+    for n in rounds(name):
+        burst = [b"%d %d" % (n, i) + NOISE[:i * 99] for i in range(40)]
+        for data in burst: s.sendto(data, "datagrams")
+        assert [s.recv(9999) for _ in burst] == burst, name
+    s.sendto(b"", "datagrams")
+
+
+def echo(s, clients):
+    while clients:
+        data, to = s.recvfrom(9999)
+        if data: s.sendto(data, to)
+        else: clients -= 1
+
+
+def pass_pipes(s):
+    for n in rounds("pipes"):
+        (r, w), (r2, w2) = os.pipe(), os.pipe()
+        send_fds(s, [b"x"], [r, w2]), os.write(w, b"%d" % n), os.close(r), os.close(w), os.close(w2)
+        with open(r2, "rb") as f: assert f.read() == b"%d" % n, "pipes"
+    s.close()
+
+
+def join_pipes(s):
+    while ends := recv_fds(s, 1, 2)[1]:
+        with open(ends[0], "rb") as r, open(ends[1], "wb") as w: w.write(r.read())
+
+
+def rounds(name):
+    for n in itertools.takewhile(lambda _: not os.path.exists("/run/enough"), itertools.count()):
+        yield n
+        open("/run/flows/" + name, "w").close()
+
+
 def fifo(name, sizes, writer=0):
     f = open(name, "wb", buffering=0)
     start(lambda: (send(f.write, sizes, writer), f.close()))
@@ -50,15 +87,18 @@ os.chdir("/srv")
 role, s, p = sys.argv[1], socket(AF_UNIX), socket(AF_UNIX, SOCK_SEQPACKET)
 if role == "server":
     s.bind("stream"), s.listen(), p.bind("packets"), p.listen()
+    d = socket(AF_UNIX, SOCK_DGRAM)
+    d.bind("datagrams"), start(echo, d, 2)
     start(check, "bulk", open("bulk", "rb").read)
     start(check, "lines", open("lines", "rb").read, 2)
     s = s.accept()[0]
-    stream("passed", socket(fileno=recv_fds(s, 1, 1)[1][0])), stream("stream", s), packets(p.accept()[0])
+    start(join_pipes, socket(fileno=recv_fds(s, 1, 1)[1][0])), stream("stream", s), packets(p.accept()[0])
 elif role == "client":
     fifo("bulk", [9, 150000]), fifo("lines", [0, 9, 900, 4080])  # these wait for the server
     s.connect("stream"), p.connect("packets")
     ours, theirs = socketpair()
     send_fds(s, [b"x"], [theirs.fileno()]), theirs.close()
-    stream("passed", ours), stream("stream", s), packets(p)
+    start(datagrams, "abstract", ""), start(datagrams, "path", "/run/replies")
+    start(pass_pipes, ours), stream("stream", s), packets(p)
 else:
     fifo("lines", [9, 3000], 1)

@@ -524,6 +524,35 @@ def roles_die():
 
 
 @apart
+def waiting_data_survives():
+    """What iod holds for programs that are not reading outlives it."""
+    pair()
+    a.do("os.mkfifo(name + '.f'); r = os.open(name + '.f', os.O_RDWR); d = bound(name + '.d', SOCK_DGRAM)")
+    b.do("w = os.open(name + '.f', os.O_WRONLY); n = 0; d = bound('', SOCK_DGRAM); d.sendto(b'', name + '.d')")
+    b.start("while True: os.write(w, b'%3999d\\n' % n); n += 1")
+    a.do("got = os.read(r, 10); os.close(r); to = d.recvfrom(9)[1]\nfor n in range(600): d.sendto(b'%d' % n, to)\nd.close()")
+    b.ends("EPIPE")
+    b.says("until_error(lambda: connected(name + '.d', SOCK_DGRAM))", "ECONNREFUSED")
+    b.do("x, y = socketpair(); s.sendall(bytes(1 << 20)); send_fds(s, [b'x'], [y.fileno()]); y.close(); x.send(b'passed')")
+    kill(a.node, "iod"), kill(b.node, "iod")
+    a.do("r = os.open(name + '.f', os.O_RDONLY)")
+    kill(a.node, "iod")
+    a.do("s.sendall(bytes(1 << 20))")  # while the other direction is blocked
+    b.says("len(s.recv(1 << 20, MSG_WAITALL)), s.close(), x.close()", (1 << 20, None, None))
+    a.says("s.recv(1 << 20, MSG_WAITALL)\nrest(recv_fds(s, 1, 1)[1][0]), s.recv(1)", (b"passed", b""))
+    b.says("[int(d.recv(9)) for _ in range(600)]", list(range(600)))
+    count = b("os.close(w)\nn")
+    a.says(f"list(map(int, (got + rest(r)).split())) == list(range({count})), os.close(r)", (True, None))
+
+
+@case
+def fifo_holds_many_lines():
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDWR | os.O_NONBLOCK)")
+    b.do("for _ in range(20):\n with open(name, 'w') as f: f.write('x')")
+    a.says("os.write(r, bytes(40000)), os.close(r)", (40000, None))
+
+
+@apart
 def moves():
     server, client = Agent(a.node), Agent(b.node)
     for agent in server, client:

@@ -8,11 +8,12 @@
 //	outbound.go   reading from the program, and the log of frames that the other node has not delivered
 //	inbound.go    writing to the program
 //	queue.go      data that a pipe without readers did not take
+//	datagram.go   the senders of datagrams, and replies that wait for room
 //
 // # Goroutines and locks
 //
 // The package has no goroutines. One goroutine at a time may read from the program and append to the log, and one may
-// deliver. Journal.mu and Journal.storing are leaf locks.
+// write to it. Journal.mu and Journal.storing are leaf locks.
 //
 // # Limits
 //

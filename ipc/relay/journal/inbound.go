@@ -22,6 +22,7 @@ type Inbound struct {
 	begun   bool   // the current data has had a successful write, which may have been empty
 	done    int64  // bytes of the current data that are written
 	staged  int64  // bytes that were in the staging pipe when done was recorded
+	held    int64  // 1 more than the slot of the held reply that is being sent instead of the current data
 	queue   queue
 }
 
@@ -40,11 +41,21 @@ type writeResults struct {
 }
 
 // Inbound returns the current state.
-func (j *Journal) Inbound() Inbound { return j.head.in.get() }
+func (j *Journal) Inbound() Inbound {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.head.in.get()
+}
+
+func (j *Journal) update(change func(*Inbound)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.head.in.update(change)
+}
 
 // Advance records that the current data has been delivered, together with a change.
 func (j *Journal) Advance(change func(*Inbound)) {
-	j.head.in.update(func(in *Inbound) {
+	j.update(func(in *Inbound) {
 		in.begun, in.done, in.staged = false, 0, 0
 		change(in)
 	})
@@ -67,7 +78,7 @@ func (j *Journal) Send(fd int, data, control, to []byte, flags int) (int, error)
 	}
 	m := &j.head.writes.message
 	m.Len = -1
-	j.head.in.update(func(in *Inbound) { in.writing = byMessage })
+	j.update(func(in *Inbound) { in.writing = byMessage })
 	err := m.Send(fd, data, control, to, flags)
 	j.wrote(int64(m.Len))
 	return int(max(m.Len, 0)), err
@@ -78,7 +89,7 @@ func (j *Journal) WriteAs(who sys.Identity, write sys.Call) (int, error) {
 	w := &j.head.writes
 	sys.StoreKept(w.started[:], sys.NotMade)
 	sys.StoreKept(w.result[:], sys.NotMade)
-	j.head.in.update(func(in *Inbound) { in.writing = byDeputy })
+	j.update(func(in *Inbound) { in.writing = byDeputy })
 	write.Kept = w.result[:]
 	calls := []sys.Call{{Nr: unix.SYS_GETPID, Kept: w.started[:]}, write}
 	err := sys.Deputize(who, calls)
@@ -101,8 +112,10 @@ func (j *Journal) deputyWrote() error {
 
 // wrote records the result of a write, which is negative for a failure.
 func (j *Journal) wrote(n int64) {
-	j.head.in.update(func(in *Inbound) {
-		if in.writing = notWriting; n >= 0 {
+	j.update(func(in *Inbound) {
+		if in.writing = notWriting; n >= 0 && in.held != 0 {
+			j.head.datagrams.held[in.held-1].order.Store(0)
+		} else if n >= 0 {
 			in.begun, in.done, in.staged = true, in.done+n, max(in.staged-n, 0)
 		}
 	})
@@ -126,7 +139,7 @@ func (j *Journal) WritePipe(fd int, data []byte) (n int, err error) {
 		if n, err = unix.Write(j.stage[1], data); err != nil {
 			return 0, err
 		}
-		j.head.in.update(func(in *Inbound) { in.staged = int64(n) })
+		j.update(func(in *Inbound) { in.staged = int64(n) })
 	}
 	if n, err = splice(j.stage[0], fd, nil, len(data)); err == nil {
 		j.wrote(int64(n))

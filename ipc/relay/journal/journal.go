@@ -23,7 +23,7 @@ const (
 )
 
 // header starts the file. It is followed by the read buffer and the log, which are mapped too, and then by the
-// description and the queue.
+// description, and the queue or the held replies.
 type header struct {
 	version, bufferSize, descriptionSize int64
 
@@ -34,6 +34,7 @@ type header struct {
 	in          versions[Inbound]
 	reads       readResults
 	writes      writeResults
+	datagrams   datagrams
 }
 
 // versions is a value that changes in one store.
@@ -54,7 +55,7 @@ func (v *versions[T]) update(change func(*T)) {
 // Files are the descriptors that are stored with a journal. A missing one is -1.
 type Files struct {
 	End  int // the socket or pipe
-	Kept int // preserves the contents of a pipe after End is closed
+	Kept int // once End is closed, preserves the contents of a pipe or sends held replies
 }
 
 // Journal is the persistent state of one link.
@@ -64,7 +65,7 @@ type Journal struct {
 	head             *header
 	stage            [2]int // a private pipe; -1 for sockets
 
-	mu sync.Mutex // guards head.out and changes of head.acked
+	mu sync.Mutex // guards head.in, head.out and changes of head.acked
 
 	storing sync.Mutex
 	box     *keeper.Box
@@ -140,7 +141,7 @@ func Open(set []*os.File) (j *Journal, files Files, description []byte, err erro
 
 // load maps an existing file and returns its description.
 func (j *Journal) load() ([]byte, error) {
-	start := make([]byte, 4<<10)
+	start := make([]byte, align)
 	_, err := j.file.ReadAt(start, 0)
 	info, failed := j.file.Stat()
 	if err = errors.Join(err, failed); err != nil {

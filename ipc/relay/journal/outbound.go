@@ -1,7 +1,9 @@
 package journal
 
 import (
+	"cmp"
 	"errors"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -28,6 +30,8 @@ type outbound struct {
 type readResults struct {
 	spliced int64 // an offset in the file
 	message sys.Mmsg
+	from    [unix.SizeofSockaddrUnix]byte
+	label   name
 	control [ControlSize]byte
 }
 
@@ -35,6 +39,7 @@ type readResults struct {
 type Message struct {
 	Data, Control []byte
 	Flags         int
+	From          string // the label, or else the name of the sender as in package unix
 }
 
 func (j *Journal) setReading(reading bool) {
@@ -58,10 +63,8 @@ func (j *Journal) Receive(fd int, limit func(buffer []byte) (int, error)) (Messa
 	j.setReading(true)
 	size, err := limit(j.buffer)
 	if r := &j.head.reads; err == nil {
-		for i := 0; i < size; i += 4 << 10 { // a page fault can fail after SIGKILL, which would discard a packet
-			j.buffer[i] = 0
-		}
-		err = r.message.Receive(fd, j.buffer[:size], r.control[:], nil, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+		err = r.message.Receive(fd, j.buffer[:size], r.control[:], r.from[:],
+			unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	}
 	if err != nil {
 		j.setReading(false)
@@ -70,14 +73,27 @@ func (j *Journal) Receive(fd int, limit func(buffer []byte) (int, error)) (Messa
 	return m, err
 }
 
+// SetLabel sets Message.From for the following reads.
+func (j *Journal) SetLabel(label string) { j.head.reads.label.set(label) }
+
 // Received returns the message that was read but is not in the log, if there is one.
 func (j *Journal) Received() (m Message, ok bool) {
 	r := &j.head.reads
 	if !j.outbound().reading || r.message.Len < 0 {
 		return m, false
 	}
-	control, _, flags := r.message.Received()
-	return Message{j.buffer[:r.message.Len], r.control[:control], flags}, true
+	control, from, flags := r.message.Received()
+	sender := cmp.Or(r.label.get(), socketName(r.from[:min(from, len(r.from))]))
+	return Message{j.buffer[:r.message.Len], r.control[:control], flags, sender}, true
+}
+
+// socketName decodes a struct sockaddr_un.
+func socketName(address []byte) string {
+	path := string(address[min(2, len(address)):])
+	if abstract, is := strings.CutPrefix(path, "\x00"); is {
+		return "@" + abstract
+	}
+	return strings.TrimRight(path, "\x00")
 }
 
 // ReadPipe is like sys.Sluice.Read. The data must be appended to the log before the next read.

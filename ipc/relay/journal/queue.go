@@ -23,7 +23,7 @@ func (j *Journal) enqueue(writes [][]byte, change func(*Inbound)) error {
 	if _, err := j.file.WriteAt(b, j.queueAt()+j.Inbound().queue.tail); err != nil {
 		return fmt.Errorf("keep undelivered data: %w", err)
 	}
-	j.head.in.update(func(in *Inbound) {
+	j.update(func(in *Inbound) {
 		in.queue.tail += int64(len(b))
 		change(in)
 	})
@@ -78,7 +78,7 @@ func (j *Journal) End(lost bool) {
 	j.head.ended.Store(true)
 	j.free(align, len(j.mem)-align)
 	if lost {
-		j.head.in.update(func(in *Inbound) { in.queue = queue{} })
+		j.update(func(in *Inbound) { in.queue = queue{} })
 		_ = j.file.Truncate(j.queueAt()) // it only frees memory
 	}
 }

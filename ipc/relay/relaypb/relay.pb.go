@@ -23,6 +23,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type Attachment_Role int32
+
+const (
+	Attachment_PEEKED   Attachment_Role = 0 // it comes with the message that is being read
+	Attachment_OFFERED  Attachment_Role = 1 // it waits to be linked
+	Attachment_FETCHING Attachment_Role = 2 // it is for the receiver of an offer, whose link may not be stored yet
+	Attachment_FETCHED  Attachment_Role = 3
+	Attachment_SENDER   Attachment_Role = 4 // it represents the sender of datagrams
+)
+
+// Enum value maps for Attachment_Role.
+var (
+	Attachment_Role_name = map[int32]string{
+		0: "PEEKED",
+		1: "OFFERED",
+		2: "FETCHING",
+		3: "FETCHED",
+		4: "SENDER",
+	}
+	Attachment_Role_value = map[string]int32{
+		"PEEKED":   0,
+		"OFFERED":  1,
+		"FETCHING": 2,
+		"FETCHED":  3,
+		"SENDER":   4,
+	}
+)
+
+func (x Attachment_Role) Enum() *Attachment_Role {
+	p := new(Attachment_Role)
+	*p = x
+	return p
+}
+
+func (x Attachment_Role) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Attachment_Role) Descriptor() protoreflect.EnumDescriptor {
+	return file_ipc_relay_relaypb_relay_proto_enumTypes[0].Descriptor()
+}
+
+func (Attachment_Role) Type() protoreflect.EnumType {
+	return &file_ipc_relay_relaypb_relay_proto_enumTypes[0]
+}
+
+func (x Attachment_Role) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Attachment_Role.Descriptor instead.
+func (Attachment_Role) EnumDescriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{7, 0}
+}
+
 // Request is the header of a stream.
 type Request struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -564,6 +619,136 @@ func (x *File) GetOffset() int64 {
 	return 0
 }
 
+// Attachment describes a descriptor that is stored for a link.
+type Attachment struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Link          uint64                 `protobuf:"varint,1,opt,name=link,proto3" json:"link,omitempty"`
+	Role          Attachment_Role        `protobuf:"varint,2,opt,name=role,proto3,enum=ssi.relay.Attachment_Role" json:"role,omitempty"`
+	Offset        uint64                 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"` // of its message in the sender's log
+	Number        uint64                 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"` // of the offer; for PEEKED, its index in the message
+	Name          []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`      // of the sender
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Attachment) Reset() {
+	*x = Attachment{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Attachment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Attachment) ProtoMessage() {}
+
+func (x *Attachment) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
+func (*Attachment) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Attachment) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *Attachment) GetRole() Attachment_Role {
+	if x != nil {
+		return x.Role
+	}
+	return Attachment_PEEKED
+}
+
+func (x *Attachment) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Attachment) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Attachment) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+// Reply is a datagram that waits in a journal.
+type Reply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	With          *Control               `protobuf:"bytes,1,opt,name=with,proto3" json:"with,omitempty"`
+	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reply) Reset() {
+	*x = Reply{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reply) ProtoMessage() {}
+
+func (x *Reply) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reply.ProtoReflect.Descriptor instead.
+func (*Reply) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Reply) GetWith() *Control {
+	if x != nil {
+		return x.With
+	}
+	return nil
+}
+
+func (x *Reply) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 var File_ipc_relay_relaypb_relay_proto protoreflect.FileDescriptor
 
 const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
@@ -611,7 +796,25 @@ const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\x06device\x18\b \x01(\x04R\x06device\x12\x12\n" +
 	"\x04boot\x18\t \x01(\tR\x04boot\x12\x16\n" +
 	"\x06offset\x18\n" +
-	" \x01(\x03R\x06offsetB\x17Z\x15ssi/ipc/relay/relaypbb\x06proto3"
+	" \x01(\x03R\x06offset\"\xdc\x01\n" +
+	"\n" +
+	"Attachment\x12\x12\n" +
+	"\x04link\x18\x01 \x01(\x04R\x04link\x12.\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x1a.ssi.relay.Attachment.RoleR\x04role\x12\x16\n" +
+	"\x06offset\x18\x03 \x01(\x04R\x06offset\x12\x16\n" +
+	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\fR\x04name\"F\n" +
+	"\x04Role\x12\n" +
+	"\n" +
+	"\x06PEEKED\x10\x00\x12\v\n" +
+	"\aOFFERED\x10\x01\x12\f\n" +
+	"\bFETCHING\x10\x02\x12\v\n" +
+	"\aFETCHED\x10\x03\x12\n" +
+	"\n" +
+	"\x06SENDER\x10\x04\"C\n" +
+	"\x05Reply\x12&\n" +
+	"\x04with\x18\x01 \x01(\v2\x12.ssi.relay.ControlR\x04with\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04dataB\x17Z\x15ssi/ipc/relay/relaypbb\x06proto3"
 
 var (
 	file_ipc_relay_relaypb_relay_proto_rawDescOnce sync.Once
@@ -625,29 +828,35 @@ func file_ipc_relay_relaypb_relay_proto_rawDescGZIP() []byte {
 	return file_ipc_relay_relaypb_relay_proto_rawDescData
 }
 
-var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_ipc_relay_relaypb_relay_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_ipc_relay_relaypb_relay_proto_goTypes = []any{
-	(*Request)(nil),     // 0: ssi.relay.Request
-	(*Answer)(nil),      // 1: ssi.relay.Answer
-	(*Position)(nil),    // 2: ssi.relay.Position
-	(*Description)(nil), // 3: ssi.relay.Description
-	(*Identity)(nil),    // 4: ssi.relay.Identity
-	(*Control)(nil),     // 5: ssi.relay.Control
-	(*File)(nil),        // 6: ssi.relay.File
+	(Attachment_Role)(0), // 0: ssi.relay.Attachment.Role
+	(*Request)(nil),      // 1: ssi.relay.Request
+	(*Answer)(nil),       // 2: ssi.relay.Answer
+	(*Position)(nil),     // 3: ssi.relay.Position
+	(*Description)(nil),  // 4: ssi.relay.Description
+	(*Identity)(nil),     // 5: ssi.relay.Identity
+	(*Control)(nil),      // 6: ssi.relay.Control
+	(*File)(nil),         // 7: ssi.relay.File
+	(*Attachment)(nil),   // 8: ssi.relay.Attachment
+	(*Reply)(nil),        // 9: ssi.relay.Reply
 }
 var file_ipc_relay_relaypb_relay_proto_depIdxs = []int32{
-	4, // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
-	4, // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
-	0, // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
-	1, // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
-	4, // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
-	6, // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
-	4, // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	5, // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
+	5, // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
+	1, // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
+	2, // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
+	5, // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
+	7, // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
+	5, // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
+	0, // 7: ssi.relay.Attachment.role:type_name -> ssi.relay.Attachment.Role
+	6, // 8: ssi.relay.Reply.with:type_name -> ssi.relay.Control
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_ipc_relay_relaypb_relay_proto_init() }
@@ -660,13 +869,14 @@ func file_ipc_relay_relaypb_relay_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_relay_relaypb_relay_proto_rawDesc), len(file_ipc_relay_relaypb_relay_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   7,
+			NumEnums:      1,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_ipc_relay_relaypb_relay_proto_goTypes,
 		DependencyIndexes: file_ipc_relay_relaypb_relay_proto_depIdxs,
+		EnumInfos:         file_ipc_relay_relaypb_relay_proto_enumTypes,
 		MessageInfos:      file_ipc_relay_relaypb_relay_proto_msgTypes,
 	}.Build()
 	File_ipc_relay_relaypb_relay_proto = out.File

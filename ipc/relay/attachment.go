@@ -1,0 +1,117 @@
+package relay
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"os"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/ipc/relay/relaypb"
+)
+
+// attachment is a further descriptor of a resumable link. The descriptor store has a duplicate, and a note that says
+// what it is for.
+type attachment struct {
+	*relaypb.Attachment
+	fd  int
+	box *keeper.Box
+}
+
+// attachmentSize is the number of stored files, which tells an attachment from a journal.
+const attachmentSize = 2
+
+// attach stores a duplicate of fd. It returns nil if the link is not resumable.
+func (l *Link) attach(fd int, note *relaypb.Attachment) (a *attachment, err error) {
+	if l.resumable {
+		note.Link = l.number
+		a = &attachment{Attachment: note, fd: fd}
+		err = a.store(l.relay.shelf)
+	}
+	return a, err
+}
+
+// store stores an attachment, or replaces its note.
+func (a *attachment) store(shelf *keeper.Shelf) error {
+	text, _ := proto.Marshal(a.Attachment) // it has no text
+	note, err := sys.MemoryFile("ssi-relay-note", 0, text)
+	own, failed := unix.FcntlInt(uintptr(a.fd), unix.F_DUPFD_CLOEXEC, 0)
+	set := []*os.File{note, os.NewFile(uintptr(own), "attachment")}
+	defer keeper.CloseAll(set)
+	if err = cmp.Or(err, failed); err != nil {
+		return err
+	} else if a.box != nil {
+		return a.box.Replace(set...)
+	}
+	a.box, err = shelf.Put(set...)
+	return err
+}
+
+// drop closes the stored duplicate. It does nothing on a nil attachment.
+func (a *attachment) drop() {
+	if a != nil && a.box != nil {
+		a.box.Drop()
+		a.box = nil
+	}
+}
+
+// closeAll closes attachments and their descriptors, and empties the list.
+func closeAll(list *[]*attachment) {
+	for _, a := range *list {
+		a.drop()
+		_ = unix.Close(a.fd)
+	}
+	*list = nil
+}
+
+// reattach gives a stored attachment to its restored link, unless it is out of date. It closes set.
+func (r *Relay) reattach(set []*os.File) error {
+	defer keeper.CloseAll(set)
+	a := &attachment{Attachment: new(relaypb.Attachment)}
+	text, err := io.ReadAll(io.NewSectionReader(set[0], 0, smallSize))
+	if err = errors.Join(err, proto.Unmarshal(text, a.Attachment)); err != nil {
+		return err
+	}
+	l := r.links[a.Link]
+	if l == nil || !l.needs(a) {
+		return nil
+	}
+	if a.fd, err = unix.FcntlInt(set[1].Fd(), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return err
+	}
+	switch a.Role {
+	case relaypb.Attachment_PEEKED:
+		l.peeked = append(l.peeked, a)
+	case relaypb.Attachment_OFFERED:
+		r.offers[a.Number] = offer{a.fd, l, a}
+	case relaypb.Attachment_FETCHING, relaypb.Attachment_FETCHED:
+		a.Role, l.fetched = relaypb.Attachment_FETCHED, append(l.fetched, a)
+	case relaypb.Attachment_SENDER:
+		l.side.(*senders).restore(a)
+	}
+	return a.store(r.shelf)
+}
+
+// needs reports whether a stored attachment agrees with the journals.
+func (l *Link) needs(a *attachment) bool {
+	logged, _ := l.journal.Logged()
+	linked := l.relay.links[a.Number] != nil
+	switch a.Role {
+	case relaypb.Attachment_PEEKED:
+		return a.Offset == logged
+	case relaypb.Attachment_OFFERED:
+		return a.Offset < logged && !linked
+	case relaypb.Attachment_FETCHING:
+		return a.Offset == l.delivered.Load() && linked
+	case relaypb.Attachment_FETCHED:
+		return a.Offset == l.delivered.Load()
+	case relaypb.Attachment_SENDER:
+		_, is := l.side.(*senders)
+		return is
+	}
+	return false
+}

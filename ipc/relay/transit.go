@@ -1,0 +1,120 @@
+package relay
+
+import (
+	"cmp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/journal"
+	"ssi/ipc/relay/relaypb"
+)
+
+// A descriptor that is passed over a resumable link is in the descriptor store at every step: from before its message
+// is read (peekFiles), as an offer, and on the other node until the message is delivered (fetchResumable). An offer is
+// not dialed. The receiving node stores a link with the offer's number, and its first request creates the other half.
+
+// peekFiles stores the descriptors of a socket's next message.
+func (l *Link) peekFiles(fd int) error {
+	control := make([]byte, journal.ControlSize)
+	_, n, _, _, err := unix.Recvmsg(fd, []byte{0}, control, unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	logged, _ := l.journal.Logged()
+	for i, file := range hear(control[:n]).files {
+		a, failed := l.attach(file, &relaypb.Attachment{Role: relaypb.Attachment_PEEKED, Offset: logged,
+			Number: uint64(i)})
+		l.peeked, err = append(l.peeked, a), cmp.Or(err, failed)
+	}
+	if err != nil {
+		l.warnUnstored(err)
+	}
+	return nil
+}
+
+// unlogged returns the message that the previous daemon read but did not log, if there is one.
+func (l *Link) unlogged() (m received, ok bool, _ error) {
+	if !l.resumable {
+		return m, false, nil
+	}
+	old, ok := l.journal.Received()
+	if !ok {
+		return m, false, nil
+	} else if err := truncated(old); err != nil {
+		return m, true, err
+	}
+	m.heard, m.data, m.from = hearStale(old.Control), old.Data, old.From
+	for _, a := range l.peeked {
+		if a.Number < uint64(len(m.files)) {
+			m.files[a.Number], _ = unix.FcntlInt(uintptr(a.fd), unix.F_DUPFD_CLOEXEC, 0) // -1 becomes unusable
+		}
+	}
+	return m, true, nil
+}
+
+// passedLink returns a resumable link for a descriptor that is passed over l. It takes e, and does not run yet.
+func (l *Link) passedLink(number uint64, kind int, dialed bool, e End) (*Link, error) {
+	passed := l.relay.newLink(l.node, l.passedCall(number, kind))
+	passed.number, passed.resumable, passed.dialed = number, true, dialed
+	passed.Peer, _ = PeerOf(e.FD) // a pipe has none
+	if err := l.relay.admit(passed); err != nil {
+		e.close()
+		return nil, err
+	}
+	if err := passed.take(e); err != nil {
+		passed.Close()
+		return nil, err
+	}
+	return passed, nil
+}
+
+// linkOffer turns the offer with a number into a link, if node n has been sent one.
+func (r *Relay) linkOffer(n id.Node, number uint64) {
+	r.linking.Lock()
+	defer r.linking.Unlock()
+	o, there := r.removeOffer(n, number)
+	if !there {
+		return
+	}
+	kind, _ := unix.GetsockoptInt(o.fd, unix.SOL_SOCKET, unix.SO_TYPE) // 0 for a pipe
+	passed, err := o.link.passedLink(number, kind, false, End{FD: o.fd, Shared: kind != 0})
+	if o.stored.drop(); err == nil { // else the other node replaces the descriptor
+		go passed.run() // see Relay.run
+	}
+}
+
+// fetchResumable is fetch for a resumable link.
+func (l *Link) fetchResumable(f *relaypb.File) (int, error) {
+	if i := slices.IndexFunc(l.fetched, func(a *attachment) bool { return a.Number == f.Offer }); i >= 0 {
+		if passed, err := l.relay.hold(l.node, f.Offer); err == nil { // the offer would end with l
+			passed.users.Done()
+			_, _ = passed.Sync(l.ctx) // it fails only if l has ended
+		}
+		return unix.FcntlInt(uintptr(l.fetched[i].fd), unix.F_DUPFD_CLOEXEC, 0)
+	}
+	ends, err := endsFor(f)
+	if err != nil {
+		return -1, err
+	}
+	a, err := l.attach(ends[0], &relaypb.Attachment{Role: relaypb.Attachment_FETCHING, Number: f.Offer,
+		Offset: l.delivered.Load()})
+	if err != nil {
+		usock.CloseAll(ends[:])
+		return -1, err
+	}
+	passed, err := l.passedLink(f.Offer, int(f.Type), true, End{FD: ends[1]})
+	if err == nil {
+		a.Role = relaypb.Attachment_FETCHED
+		err = cmp.Or(a.store(l.relay.shelf), passed.insist(l.ctx, passed.sync))
+		go passed.run() // see Relay.run
+	}
+	if err != nil {
+		closeAll(&[]*attachment{a})
+		return -1, err
+	}
+	l.fetched = append(l.fetched, a)
+	return unix.FcntlInt(uintptr(a.fd), unix.F_DUPFD_CLOEXEC, 0)
+}
