@@ -16,7 +16,8 @@
 //
 // Data in flight when the last reader closes is kept for the next reader (leftover.go).
 //
-// Ownership is recorded in a file under /run, so it survives a daemon restart. Links do not.
+// Ownership is recorded in a file under /run, so it survives a daemon restart. Package relay restores links and
+// leftover data.
 //
 // # Goroutines and locks
 //

@@ -177,6 +177,13 @@ func (s *fifos) openSink(f *fifo, from id.Node) (int, error) {
 func (s *fifos) admit(ctx context.Context, c relay.Call) (relay.End, error) {
 	f := s.get(special.File(c.Address))
 	defer s.put(f)
+	for _, w := range s.inletsOf(f) { // the new link must not overtake one that the node lost in a crash
+		if w.to != c.From {
+			continue
+		} else if _, err := w.Sync(ctx); err != nil {
+			return relay.End{}, err
+		}
+	}
 	if err := s.pruneLeftovers(ctx, f); err != nil {
 		return relay.End{}, err
 	}

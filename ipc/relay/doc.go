@@ -6,10 +6,17 @@
 // of the two programs, so that SO_PEERCRED shows each program its real peer.
 //
 // Each link has its own bulk stream, so TCP provides back-pressure. A link carries bytes, messages, sender
-// credentials, descriptors (passed.go), half-close and close. If a node or daemon failure breaks a link, the link
-// closes its ends, and each program sees a dead peer.
+// credentials, descriptors (passed.go), half-close and close.
 //
-//	relay.go                          dialing, accepting and listing links
+// A resumable link outlives its stream and the daemons on both nodes (package journal). Links with an earlier release,
+// and datagram links without a Restorer, are not resumable. If such a link breaks, or a node dies, the link closes its
+// ends, and each program sees a dead peer.
+//
+//	relay.go, dial.go                 listing, dialing and accepting links
+//	resume.go                         acknowledgements and reconnection
+//	recovery.go, attachment.go        storing links, and taking over those of the previous daemon
+//	transit.go                        storing descriptors while they are passed
+//	receive.go                        reading from sockets
 //	link.go                           the two directions of a link
 //	frame.go                          the wire format
 //	end.go                            a descriptor that the daemon polls
@@ -21,14 +28,17 @@
 // # Goroutines and locks
 //
 // A link has one goroutine per direction, which reads and then writes, so messages stay in order. A datagram link adds
-// one goroutine per sender at the remote end, and one for queued replies at the local end. Relay.Run waits for them.
-// Relay.mu and the mu of a link or a side are leaf locks. file.mu is acquired before file.used. Link.writing is held
-// while writing to the stream.
+// one goroutine per sender at the remote end, and one for queued replies at the local end. A resumable link adds one
+// for acknowledgements. Relay.run ends and waits for the other links; resumable ones end with the process.
+//
+// Relay.linking and Link.reading are acquired first. Relay.mu and the mu of a link or a side are never held while
+// waiting. file.mu is acquired before file.used. Link.writing is held while writing to the stream.
 //
 // # Limits
 //
 // The package allows maxLinks links and in-flight descriptors, maxDatagram bytes per message, and maxSenders datagram
-// senders that can receive replies. Dialing times out after dialTime, except in a network outage.
+// senders that can receive replies. Dialing times out after dialTime, except in a network outage. A resumable link
+// stops reading at journal.Window undelivered bytes.
 //
 // A link must never continue after dropping a descriptor or part of a stream, or let a program see the daemon as its
 // peer.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -22,11 +23,12 @@ type pipe struct {
 	reads bool
 	more  func(fd int) bool
 
-	pending [][]byte // see End
-	keep    func(Leftover)
-	writer  func() (int, error)
-	closing sync.Once
-	left    Leftover
+	pending   [][]byte    // see End
+	replaying atomic.Bool // pending is not completely written
+	keep      func(Leftover)
+	writer    func() (int, error)
+	closing   sync.Once
+	left      Leftover
 }
 
 func newPipe(l *Link, e End) side {
@@ -37,7 +39,7 @@ func newPipe(l *Link, e End) side {
 	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: readOnly(e.FD), more: e.More,
 		keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
 	if e.Pending != nil {
-		p.pending = e.Pending.Data
+		p.setPending(e.Pending.Data)
 	}
 	return p
 }

@@ -155,7 +155,8 @@ func (s stored) join(e End) {
 	e.FD, e.Shared = s.files.End, s.shared
 	l.side = l.newSide(e)
 	if p, is := l.side.(*pipe); is {
-		p.reads, p.pending, p.left = l.journal.Source(), s.pending, left
+		p.reads, p.left = l.journal.Source(), left
+		p.setPending(s.pending)
 	} else if p, is := l.side.(*proxy); is {
 		p.successor = s.files.Kept
 		if e.FD < 0 { // it has no name any more, and only sends its replies

@@ -10,6 +10,12 @@ import (
 // TestRelaysSurvive checks every byte of busy sockets and FIFOs while the daemons on both sides are killed.
 func TestRelaysSurvive(t *testing.T) {
 	t.Parallel()
+	for range harness.Rounds(1, 12) { // in one lab, PID 1 would delay further restarts
+		t.Run("lab", relaysSurvive)
+	}
+}
+
+func relaysSurvive(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.Install("relayload.py")
 	c.Script(1, "mkfifo /srv/bulk /srv/lines")
@@ -26,12 +32,10 @@ until [ $(ls flows | wc -l) = 5 -o -s load ]; do sleep 0.02; done; cat load`); o
 			}
 		}
 	}
-	for range harness.Rounds(1, 30) {
-		for _, victims := range [][]id.Node{{2}, {3}, {1, 2, 3}} {
-			awaitProgress()
-			for _, n := range victims {
-				c.KillDaemon(n, "iod")
-			}
+	for _, victims := range [][]id.Node{{2}, {3}, {1, 2, 3}} {
+		awaitProgress()
+		for _, n := range victims {
+			c.KillDaemon(n, "iod")
 		}
 	}
 	awaitProgress()
@@ -41,6 +45,8 @@ until [ $(ls flows | wc -l) = 5 -o -s load ]; do sleep 0.02; done; cat load`); o
 	awaitProgress()
 	c.Must(3, "pkill", "-TERM", "-P", "1", "-xf", "ssi iod")
 	c.KillNodeDaemon(2)
+	awaitProgress()
+	c.KillNodeDaemon(3)
 	awaitProgress()
 	for n := range roles {
 		c.Must(n, "touch", "/run/enough")

@@ -54,7 +54,8 @@ func unixSharedDisk(c *harness.Cluster) {
 	testkit.Must(c.T, exec.Command("mkfs.ext4", "-q", image, "64M").Run())
 	c.AttachDisk(harness.LoopDevice(c.T, image), 1, 2, 3)
 	c.MountShared("rw")
-	unixCases(c, "/srv/d/cases", "3 1 2", "stream", "names", "datagrams", "descriptors", "fifo_blocking", "fifo_atomic")
+	unixCases(c, "/srv/d/cases", "3 1 2", "stream", "names", "datagrams", "datagram_replies",
+		"descriptors", "fifo_blocking", "fifo_atomic")
 	c.Expect(nil, `cd /srv; ./unixways serve d/s; mkfifo d/f; cat d/f & onnode -n 2 sh -c 'exec >d/f; echo before
 ssi cfs move /srv/d 3 >/dev/null; echo after; ./unixways try d/s | grep -c refused'; wait`, "^before\nafter\n0\n$")
 }

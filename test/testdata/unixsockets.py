@@ -206,7 +206,7 @@ def many_threads():
 
 
 @case
-def datagrams():
+def datagram_replies():
     a.do("l = bound(name, SOCK_DGRAM); l.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
     b.do("unix(SOCK_DGRAM).sendto(b'x', name)")
     a.says("sender(l)", (b.pid, 0, 0))
@@ -216,6 +216,11 @@ def datagrams():
             a.says("data, to = l.recvfrom(9); l.sendto(b'reply', to)\ndata", b"")
             b.says("data, by = s.recvfrom(9)\ndata, by == name", (b"reply", True))
             b.do("if isinstance(s.getsockname(), str): os.unlink(s.getsockname())")
+
+
+@case
+def datagrams():
+    a.do("l = bound(name, SOCK_DGRAM)")
     c.start("s = connected(name, SOCK_DGRAM)\nfor n in range(2000): s.send(b'%d' % n)\nNone")
     a.says("all(l.recv(9) == b'%d' % n for n in range(2000))", True)
     c.ends(None)
