@@ -22,8 +22,9 @@
 // # Goroutines and locks
 //
 // A FIFO has one goroutine while it waits for readers to finish opening, and one per link and per buffer of leftover
-// data; run waits for them. fifo.dialing is held while dialing a link, and is acquired before fifos.mu. fifos.mu
-// guards all other state and is never held while waiting for a node, a link or CFS.
+// data; run waits for them. fifo.dialing is held while dialing a link, and fifo.admitting while accepting one. Both
+// are acquired before fifos.mu, which guards all other state and is never held while waiting for a node, a link or
+// CFS.
 //
 // # Limits
 //

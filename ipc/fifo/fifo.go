@@ -68,6 +68,7 @@ type fifo struct {
 	dialers   map[id.Node]bool      // that may have writers; nil: all
 	inlets    map[*relay.Link]*flow // from other nodes
 	leftovers map[id.Node]*leftover
+	admitting chan struct{} // a lock
 
 	dialing chan struct{} // a lock
 	writers door
@@ -134,7 +135,7 @@ func (s *fifos) get(file special.File) *fifo {
 	f := s.table[file]
 	if f == nil {
 		f = &fifo{file: file, name: kind, inlets: map[*relay.Link]*flow{}, dialing: make(chan struct{}, 1),
-			leftovers: map[id.Node]*leftover{}}
+			leftovers: map[id.Node]*leftover{}, admitting: make(chan struct{}, 1)}
 		s.table[file] = f
 	}
 	f.users++

@@ -51,6 +51,9 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 	if from == s.host.Self { // an empty one would only delay end-of-file for readers on this node
 		useful = f.seat == noSeat || l.Lost || sys.Unread(l.FD) > 0
 	}
+	if old := f.leftovers[from]; useful && old != nil && old.size == 0 && !old.Lost { // from an abandoned link
+		s.takeLeftover(f, from).Close()
+	}
 	if !useful || f.leftovers[from] != nil {
 		l.Close()
 		return

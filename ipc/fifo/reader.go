@@ -173,29 +173,46 @@ func (s *fifos) openSink(f *fifo, from id.Node) (int, error) {
 	return fd, nil
 }
 
-// admit is the relay.Dialer of the seat.
-func (s *fifos) admit(ctx context.Context, c relay.Call) (relay.End, error) {
+// admit is the relay.Dialer of the seat. It makes one link at a time, because the request of a crashed daemon can
+// overlap that of its successor, and only one of them gets the leftover.
+func (s *fifos) admit(ctx context.Context, c relay.Call) (end relay.End, err error) {
 	f := s.get(special.File(c.Address))
 	defer s.put(f)
-	for _, w := range s.inletsOf(f) { // the new link must not overtake one that the node lost in a crash
-		if w.to != c.From {
-			continue
-		} else if _, err := w.Sync(ctx); err != nil {
-			return relay.End{}, err
-		}
+	select {
+	case f.admitting <- struct{}{}:
+	case <-ctx.Done():
+		return end, context.Cause(ctx)
 	}
-	if err := s.pruneLeftovers(ctx, f); err != nil {
-		return relay.End{}, err
+	end = s.sink(f, c.From)
+	end.Settled = func() { <-f.admitting }
+	if err = errors.Join(s.closeAbandoned(ctx, f, c.From), s.pruneLeftovers(ctx, f)); err == nil {
+		end.FD, err = s.openSink(f, c.From)
 	}
-	fd, err := s.openSink(f, c.From)
 	if err != nil {
+		end.Settled()
 		return relay.End{}, err
 	}
-	end := s.sink(f, c.From)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	end.FD, end.Pending = fd, s.takeLeftover(f, c.From)
+	end.Pending = s.takeLeftover(f, c.From)
 	return end, nil
+}
+
+// closeAbandoned ends the links that a writers' node no longer has, so that its next link cannot overtake them.
+func (s *fifos) closeAbandoned(ctx context.Context, f *fifo, from id.Node) error {
+	for _, w := range s.inletsOf(f) {
+		if w.to != from {
+			continue
+		}
+		_, err := w.Sync(ctx)
+		if err == nil && w.Ending() {
+			err = await(ctx, w)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // sink returns the functions for the end of a link from a writers' node.

@@ -104,6 +104,7 @@ func (l *Link) take(e End) error {
 	if e.Pending.Close(); e.Joined != nil {
 		e.Joined(l)
 	}
+	e.settle()
 	return nil
 }
 

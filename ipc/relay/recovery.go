@@ -115,7 +115,7 @@ type stored struct {
 	pending, spilled [][]byte
 }
 
-// load reads a set of stored files, and stores them again. After an error, the caller closes the journal and the files.
+// load reads a set of stored files, and stores them again. After an error, the caller closes the result.
 func (r *Relay) load(set []*os.File) (s stored, err error) {
 	j, files, text, err := journal.Open(set)
 	var d relaypb.Description

@@ -52,7 +52,8 @@ type End struct {
 	// More, if set, is asked when a pipe has no reader, or is empty and has no writer; it says whether to go on. In
 	// the second case it is asked again at once, so it should wait a moment.
 	More func(fd int) bool
-	// Pending, if set, is written to a pipe before anything that the link carries. The link closes it.
+	// Pending, if set, is written to a pipe before anything that the link carries. The link closes it. If
+	// there is no link, it is given to Keep.
 	Pending *Leftover
 	// Keep, if set, is given the Leftover of a link whose pipe has lost its readers, before Done is closed.
 	Keep func(Leftover)
@@ -61,12 +62,23 @@ type End struct {
 	OpenWriter func() (fd int, err error)
 	// Joined, if set, is told of the link before that runs. It is not if there is none.
 	Joined func(*Link)
+	// Settled, if set, is called after Joined, or when it is certain that there is no link.
+	Settled func()
 }
 
 // close releases an End that gets no link.
 func (e End) close() {
 	_ = unix.Close(e.FD)
-	e.Pending.Close()
+	if e.Pending != nil {
+		e.Keep(*e.Pending)
+	}
+	e.settle()
+}
+
+func (e End) settle() {
+	if e.Settled != nil {
+		e.Settled()
+	}
 }
 
 // Relay is the links of a node.

@@ -24,7 +24,7 @@ import (
 
 const (
 	streamResume, methodSync = "ssi.ipc.Relay/Resume", "ssi.ipc.Relay/Sync"
-	// ackBytes is how much is delivered before it is acknowledged, and trimBytes how much of the log an idle link keeps.
+	// ackBytes is how much is delivered between acknowledgements, and trimBytes how much memory an idle link keeps.
 	ackBytes, trimBytes = journal.Window / 4, 16 << 10
 	// tendTime is how often a link frees memory, and checks on a peer that does not take its data.
 	tendTime = 2 * time.Second

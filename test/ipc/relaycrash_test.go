@@ -10,7 +10,7 @@ import (
 // TestRelaysSurvive checks every byte of busy sockets and FIFOs while the daemons on both sides are killed.
 func TestRelaysSurvive(t *testing.T) {
 	t.Parallel()
-	for range harness.Rounds(1, 12) { // in one lab, PID 1 would delay further restarts
+	for range harness.Rounds(1, 10) { // in one lab, PID 1 would delay further restarts
 		t.Run("lab", relaysSurvive)
 	}
 }
@@ -18,16 +18,16 @@ func TestRelaysSurvive(t *testing.T) {
 func relaysSurvive(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.Install("relayload.py")
-	c.Script(1, "mkfifo /srv/bulk /srv/lines")
+	c.Script(1, "mkfifo /srv/bulk /srv/lines /srv/reopened")
 	roles := map[id.Node]string{1: "writer", 2: "server", 3: "client"}
 	for n, role := range roles {
 		c.Must(n, "mkdir", "/run/flows")
-		c.StartJob(n, "load", "nice /usr/bin/python3 -BS /srv/relayload.py "+role)
+		c.StartJob(n, "load", "/usr/bin/python3 -BS /srv/relayload.py "+role)
 	}
 	awaitProgress := func() {
-		for _, n := range []id.Node{2, 3} {
+		for n, flows := range map[id.Node]string{2: "6", 3: "5"} {
 			if out := c.Must(n, "sh", "-c", `cd /run; rm -f flows/*
-until [ $(ls flows | wc -l) = 5 -o -s load ]; do sleep 0.02; done; cat load`); out != "" {
+until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, flows); out != "" {
 				t.Fatalf("the %s has ended: %s", roles[n], out)
 			}
 		}

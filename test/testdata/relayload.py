@@ -1,7 +1,7 @@
 """relayload.py ROLE: busy sockets and FIFOs whose every byte is checked. ROLE is server, client or writer.
 
 Each flow creates a file in /run/flows whenever it has received data, and runs until /run/enough exists."""
-import itertools, os, random, struct, sys, threading, traceback, zlib
+import itertools, os, random, struct, sys, threading, time, traceback, zlib
 from socket import *
 
 NOISE, HEAD = random.randbytes(200000), struct.Struct("IIII")  # writer, number, size, checksum
@@ -22,11 +22,11 @@ def check(name, read, writers=1):
         writer, n, size, checksum = HEAD.unpack(read(HEAD.size))
         assert n & ~LAST == counts.get(writer, 0) and zlib.crc32(read(size)) == checksum, (name, writer, n, counts)
         counts[writer], writers = n + 1, writers - n // LAST
-        if n % 50 == 0: open(f"/run/flows/{name}{writer}", "w").close()
+        if n % 20 == 0: open(f"/run/flows/{name}{writer}", "w").close()
     assert read(1) == b"", name
 
 
-def start(f, *args): threading.Thread(target=f, args=args).start()
+def start(f, *args, daemon=False): threading.Thread(target=f, args=args, daemon=daemon).start()
 
 
 def stream(name, s):
@@ -71,6 +71,23 @@ def join_pipes(s):
         with open(ends[0], "rb") as r, open(ends[1], "wb") as w: w.write(r.read())
 
 
+def reopen():
+    """Closes a FIFO with data in flight, which the next open must get."""
+    rest, numbers = b"", itertools.count()
+    for _ in rounds("reopened"):
+        with open("reopened", "rb", buffering=0) as f:
+            *lines, rest = (rest + b"".join(f.read(30000) for _ in range(30))).split(b"\n")
+        for line, n in zip(lines, numbers): assert int(line) == n, ("reopened", int(line), n)
+
+
+def write_despite_epipe():
+    f, n = open("reopened", "wb", buffering=0), 0
+    while True:
+        try: n += f.write(b"%3999d\n" % n) // 4000
+        except BrokenPipeError: time.sleep(0.003)
+        if n % 20 == 0: time.sleep(0.002)  # slower than the reader, so that the leftover stays small
+
+
 def rounds(name):
     for n in itertools.takewhile(lambda _: not os.path.exists("/run/enough"), itertools.count()):
         yield n
@@ -89,12 +106,14 @@ if role == "server":
     s.bind("stream"), s.listen(), p.bind("packets"), p.listen()
     d = socket(AF_UNIX, SOCK_DGRAM)
     d.bind("datagrams"), start(echo, d, 2)
+    start(reopen, daemon=True)
     start(check, "bulk", open("bulk", "rb").read)
     start(check, "lines", open("lines", "rb").read, 2)
     s = s.accept()[0]
     start(join_pipes, socket(fileno=recv_fds(s, 1, 1)[1][0])), stream("stream", s), packets(p.accept()[0])
 elif role == "client":
     fifo("bulk", [9, 150000]), fifo("lines", [0, 9, 900, 4080])  # these wait for the server
+    start(write_despite_epipe, daemon=True)
     s.connect("stream"), p.connect("packets")
     ours, theirs = socketpair()
     send_fds(s, [b"x"], [theirs.fileno()]), theirs.close()

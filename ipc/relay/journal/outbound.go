@@ -57,8 +57,8 @@ func (j *Journal) outbound() outbound {
 	return j.head.out.get()
 }
 
-// Receive reads from a socket without blocking. limit returns the size of the read, and may use the buffer. The message
-// must be appended to the log before the next read.
+// Receive reads from a socket without blocking. limit returns the size of the read, and may use the buffer. The
+// message must be appended to the log before the next read.
 func (j *Journal) Receive(fd int, limit func(buffer []byte) (int, error)) (Message, error) {
 	j.setReading(true)
 	size, err := limit(j.buffer)
