@@ -48,14 +48,14 @@ func (p *pipe) close() {
 }
 
 // preserve keeps a writing end of a source that is not at end-of-file, or of a sink that has no reader although the
-// remote writers have not closed, or that has not written End.Pending.
+// remote writers have not closed, or that has undelivered data.
 func (p *pipe) preserve(fd int) {
 	switch {
 	case p.writer != nil && sys.Events(fd, unix.POLLIN) != unix.POLLHUP:
 		if fd, err := p.writer(); err == nil {
 			p.left.FD = fd
 		}
-	case p.replaying.Load(), !p.link.closed.Load() && sys.Events(fd, 0)&unix.POLLERR != 0:
+	case p.owing.Load(), !p.link.closed.Load() && sys.Events(fd, 0)&unix.POLLERR != 0:
 		p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
 	default:
 		return
@@ -76,7 +76,7 @@ func (p *pipe) spill(data []byte) {
 
 func (p *pipe) setPending(writes [][]byte) {
 	p.pending = writes
-	p.replaying.Store(len(writes) > 0)
+	p.owing.Store(len(writes) > 0)
 }
 
 // replay writes End.Pending. Like deliver, it fails with EPIPE if the readers have closed.

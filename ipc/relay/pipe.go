@@ -23,12 +23,12 @@ type pipe struct {
 	reads bool
 	more  func(fd int) bool
 
-	pending   [][]byte    // see End
-	replaying atomic.Bool // pending is not completely written
-	keep      func(Leftover)
-	writer    func() (int, error)
-	closing   sync.Once
-	left      Leftover
+	pending [][]byte    // see End
+	owing   atomic.Bool // pending, or a write that found no reader, is undelivered
+	keep    func(Leftover)
+	writer  func() (int, error)
+	closing sync.Once
+	left    Leftover
 }
 
 func newPipe(l *Link, e End) side {
@@ -148,6 +148,9 @@ func (p *pipe) deliver(data []byte, _ *relaypb.Control) error {
 	err := p.write(func(fd int) error {
 		for len(data) > 0 {
 			n, err := p.link.journal.WritePipe(fd, data)
+			if errors.Is(err, unix.EPIPE) { // the next reader may open before preserve looks
+				p.owing.Store(true)
+			}
 			if err != nil {
 				return err
 			}
