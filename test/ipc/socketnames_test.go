@@ -203,7 +203,7 @@ func sharedSocketFaults(c *harness.Cluster) {
 		client.does(`call("@faults")`)
 		server.says(`answer(s)`, "hello")
 		c.KillDaemon(n, "iod")
-		client.does(`c.send(b"x")`)
+		client.does(`c.sendall(b"x")`)
 		server.says(`c.recv(1)`, "b'x'")
 		has(c, 2, "@faults", api.SocketProxy)
 	}
