@@ -46,8 +46,9 @@ func (l *Link) receive(f *file, limit readLimit) (m received, err error) {
 		return m, err
 	}
 	err = f.read(func(fd int) (err error) {
-		// ECONNRESET means that the program has closed with data unread. What it has sent may follow.
-		if m, err = l.read(fd, limit); errors.Is(err, unix.ECONNRESET) {
+		// These errors mean that the program has closed without reading everything. What it has sent may follow,
+		// because recvmmsg(2) reports a pending error first.
+		if m, err = l.read(fd, limit); errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EPIPE) {
 			m, err = l.read(fd, limit)
 		}
 		return err
