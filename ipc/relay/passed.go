@@ -45,23 +45,23 @@ func (o offer) close() {
 // describe takes descriptors, whatever the error is.
 func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 	defer usock.CloseAll(fds)
-	for _, fd := range fds {
+	for i, fd := range fds {
 		if fd < 0 {
 			l.logUnusable(errCrashed)
 			files = append(files, describeUnusable())
 			continue
 		}
 		var st unix.Stat_t
-		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+		f, err := l.passedState(i, fd)
 		if err = cmp.Or(err, unix.Fstat(fd, &st)); err != nil {
 			return nil, err
 		}
-		f := &relaypb.File{Mode: st.Mode, Flags: int32(flags), Inode: st.Ino, Device: st.Dev}
+		f.Mode, f.Inode, f.Device = st.Mode, st.Ino, st.Dev
 		name, _ := os.Readlink(PathOf(fd)) // then it is not found
 		switch kind := st.Mode & unix.S_IFMT; {
-		case kind == unix.S_IFSOCK && flags&unix.O_PATH == 0:
+		case kind == unix.S_IFSOCK && f.Flags&unix.O_PATH == 0:
 			err = l.describeSocket(fd, f)
-		case kind == unix.S_IFIFO && flags&unix.O_PATH == 0:
+		case kind == unix.S_IFIFO && f.Flags&unix.O_PATH == 0:
 			err = l.describePipe(fd, f)
 		case kind == unix.S_IFREG, kind == unix.S_IFDIR, everywhere(&st):
 			err = l.describeFile(fd, f, name)
@@ -167,7 +167,6 @@ func (l *Link) describeFile(fd int, f *relaypb.File, name string) (err error) {
 	if f.Boot, err = sys.BootID(); err != nil {
 		return err
 	}
-	f.Offset, _ = unix.Seek(fd, 0, io.SeekCurrent) // some have none
 	named, err := l.relay.look(name)
 	if err != nil {
 		return errors.New("the file has no path on other nodes")

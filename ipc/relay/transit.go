@@ -2,11 +2,13 @@ package relay
 
 import (
 	"cmp"
+	"io"
 	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
@@ -25,14 +27,51 @@ func (l *Link) peekFiles(fd int) error {
 	}
 	logged, _ := l.journal.Logged()
 	for i, file := range hear(control[:n]).files {
-		a, failed := l.attach(file, &relaypb.Attachment{Role: relaypb.Attachment_PEEKED, Offset: logged,
-			Number: uint64(i)})
-		l.peeked, err = append(l.peeked, a), cmp.Or(err, failed)
+		note := &relaypb.Attachment{Role: relaypb.Attachment_PEEKED, Offset: logged, Number: uint64(i)}
+		file, failed := storable(file, note)
+		if failed == nil {
+			var a *attachment
+			a, failed = l.attach(file, note)
+			l.peeked = append(l.peeked, a)
+		}
+		err = cmp.Or(err, failed)
 	}
 	if err != nil {
 		l.warnUnstored(err)
 	}
 	return nil
+}
+
+// storable takes a program's descriptor, and returns it if it is a pipe or socket. For any other file it returns an
+// O_PATH descriptor and sets note.Opened. Closing or polling the file could wait for a FUSE server, such as iod.
+func storable(fd int, note *relaypb.Attachment) (_ int, err error) {
+	_, notPipe := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0)
+	_, notSocket := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	if notPipe == nil || notSocket == nil {
+		return fd, nil
+	}
+	defer func() { _ = unix.Close(fd) }()
+	if note.Opened, err = openState(fd); err != nil {
+		return -1, err
+	}
+	return sys.OpenAgain(fd, unix.O_PATH)
+}
+
+// openState returns the flags and offset of a descriptor.
+func openState(fd int) (*relaypb.File, error) {
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	offset, _ := unix.Seek(fd, 0, io.SeekCurrent) // some have none
+	return &relaypb.File{Flags: int32(flags), Offset: offset}, err
+}
+
+// passedState is openState for descriptor i of the current message, which after a crash is the result of storable.
+func (l *Link) passedState(i, fd int) (*relaypb.File, error) {
+	for _, a := range l.peeked {
+		if a.Number == uint64(i) && a.Opened != nil {
+			return &relaypb.File{Flags: a.Opened.Flags, Offset: a.Opened.Offset}, nil
+		}
+	}
+	return openState(fd)
 }
 
 // unlogged returns the message that the previous daemon read but did not log, if there is one.

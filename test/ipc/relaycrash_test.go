@@ -25,7 +25,7 @@ func relaysSurvive(t *testing.T) {
 		c.StartJob(n, "load", "/usr/bin/python3 -BS /srv/relayload.py "+role)
 	}
 	awaitProgress := func() {
-		for n, flows := range map[id.Node]string{2: "6", 3: "5"} {
+		for n, flows := range map[id.Node]string{2: "6", 3: "6"} {
 			if out := c.Must(n, "sh", "-c", `cd /run; rm -f flows/*
 until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, flows); out != "" {
 				t.Fatalf("the %s has ended: %s", roles[n], out)

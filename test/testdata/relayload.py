@@ -71,6 +71,21 @@ def join_pipes(s):
         with open(ends[0], "rb") as r, open(ends[1], "wb") as w: w.write(r.read())
 
 
+def pass_files(s):
+    """iod itself serves /dev/shm."""
+    shm, file = [os.open(name, os.O_RDWR | os.O_CREAT | os.O_NONBLOCK) for name in ("/dev/shm/passed", "passed")]
+    for n in rounds("files"):
+        os.lseek(file, n, os.SEEK_SET), send_fds(s, [b"x"], [file] + [shm] * 20)
+        assert s.recv(99) == b"%d" % n, "files"
+    s.close()
+
+
+def tell_offsets(s):
+    while files := recv_fds(s, 1, 21)[1]:
+        s.send(b"%d" % os.lseek(files[0], 0, os.SEEK_CUR))
+        for fd in files: os.close(fd)
+
+
 def reopen():
     """Closes a FIFO with data in flight, which the next open must get."""
     rest, numbers = b"", itertools.count()
@@ -111,6 +126,7 @@ if role == "server":
     start(check, "lines", open("lines", "rb").read, 2)
     s = s.accept()[0]
     start(join_pipes, socket(fileno=recv_fds(s, 1, 1)[1][0])), stream("stream", s), packets(p.accept()[0])
+    start(tell_offsets, p.accept()[0])
 elif role == "client":
     fifo("bulk", [9, 150000]), fifo("lines", [0, 9, 900, 4080])  # these wait for the server
     start(write_despite_epipe, daemon=True)
@@ -119,5 +135,7 @@ elif role == "client":
     send_fds(s, [b"x"], [theirs.fileno()]), theirs.close()
     start(datagrams, "abstract", ""), start(datagrams, "path", "/run/replies")
     start(pass_pipes, ours), stream("stream", s), packets(p)
+    p = socket(AF_UNIX, SOCK_SEQPACKET)
+    p.connect("packets"), start(pass_files, p)
 else:
     fifo("lines", [9, 3000], 1)

@@ -627,6 +627,7 @@ type Attachment struct {
 	Offset        uint64                 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"` // of its message in the sender's log
 	Number        uint64                 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"` // of the offer; for PEEKED, its index in the message
 	Name          []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`      // of the sender
+	Opened        *File                  `protobuf:"bytes,6,opt,name=opened,proto3" json:"opened,omitempty"`  // the flags and offset of a file that is stored as O_PATH
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -692,6 +693,13 @@ func (x *Attachment) GetNumber() uint64 {
 func (x *Attachment) GetName() []byte {
 	if x != nil {
 		return x.Name
+	}
+	return nil
+}
+
+func (x *Attachment) GetOpened() *File {
+	if x != nil {
+		return x.Opened
 	}
 	return nil
 }
@@ -796,14 +804,15 @@ const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\x06device\x18\b \x01(\x04R\x06device\x12\x12\n" +
 	"\x04boot\x18\t \x01(\tR\x04boot\x12\x16\n" +
 	"\x06offset\x18\n" +
-	" \x01(\x03R\x06offset\"\xdc\x01\n" +
+	" \x01(\x03R\x06offset\"\x85\x02\n" +
 	"\n" +
 	"Attachment\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12.\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1a.ssi.relay.Attachment.RoleR\x04role\x12\x16\n" +
 	"\x06offset\x18\x03 \x01(\x04R\x06offset\x12\x16\n" +
 	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04name\x18\x05 \x01(\fR\x04name\"F\n" +
+	"\x04name\x18\x05 \x01(\fR\x04name\x12'\n" +
+	"\x06opened\x18\x06 \x01(\v2\x0f.ssi.relay.FileR\x06opened\"F\n" +
 	"\x04Role\x12\n" +
 	"\n" +
 	"\x06PEEKED\x10\x00\x12\v\n" +
@@ -843,20 +852,21 @@ var file_ipc_relay_relaypb_relay_proto_goTypes = []any{
 	(*Reply)(nil),        // 9: ssi.relay.Reply
 }
 var file_ipc_relay_relaypb_relay_proto_depIdxs = []int32{
-	5, // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
-	5, // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
-	1, // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
-	2, // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
-	5, // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
-	7, // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
-	5, // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
-	0, // 7: ssi.relay.Attachment.role:type_name -> ssi.relay.Attachment.Role
-	6, // 8: ssi.relay.Reply.with:type_name -> ssi.relay.Control
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	5,  // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
+	5,  // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
+	1,  // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
+	2,  // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
+	5,  // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
+	7,  // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
+	5,  // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
+	0,  // 7: ssi.relay.Attachment.role:type_name -> ssi.relay.Attachment.Role
+	7,  // 8: ssi.relay.Attachment.opened:type_name -> ssi.relay.File
+	6,  // 9: ssi.relay.Reply.with:type_name -> ssi.relay.Control
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_ipc_relay_relaypb_relay_proto_init() }
