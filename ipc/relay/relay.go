@@ -113,6 +113,7 @@ func New(h *iod.Host, inView func(func() error) error) *Relay {
 	h.Transport.HandleBulk(streamResume, r.resume)
 	h.Transport.Handle(methodSync, ics.Unary(r.sync))
 	h.Transport.Handle(methodDeaf, ics.Unary(r.deaf))
+	h.Transport.Handle(methodDecline, ics.Unary(r.decline))
 	h.API.Handle(api.MethodSockets, api.Limited(false, func(_ context.Context, c *api.Call) error {
 		return c.Reply(api.SocketsReply{Sockets: r.List()})
 	}))

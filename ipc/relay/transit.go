@@ -2,11 +2,15 @@ package relay
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"slices"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"ssi/cluster/ics"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -17,6 +21,8 @@ import (
 // A descriptor that is passed over a resumable link is in the descriptor store at every step: from before its message
 // is read (peekFiles), as an offer, and on the other node until the message is delivered (fetchResumable). An offer is
 // not dialed. The receiving node stores a link with the offer's number, and its first request creates the other half.
+
+const methodDecline = "ssi.ipc.Relay/Decline"
 
 // peekFiles stores the descriptors of a socket's next message.
 func (l *Link) peekFiles(fd int) error {
@@ -134,6 +140,25 @@ func (l *Link) fetchResumable(f *relaypb.File) (int, error) {
 		}
 		return unix.FcntlInt(uintptr(l.fetched[i].fd), unix.F_DUPFD_CLOEXEC, 0)
 	}
+	fd, err := l.acceptOffer(f)
+	if err != nil {
+		_ = l.insist(l.ctx, func(ctx context.Context) error { // it fails only if l ends, and the offer with it
+			return l.relay.host.Call(ctx, l.node, methodDecline, wrapperspb.UInt64(f.Offer), &emptypb.Empty{})
+		})
+	}
+	return fd, err
+}
+
+// decline closes an offer that the calling node cannot link.
+func (r *Relay) decline(ctx context.Context, number *wrapperspb.UInt64Value) (*emptypb.Empty, error) {
+	if o, there := r.removeOffer(ics.Caller(ctx).Node, number.GetValue()); there {
+		o.close()
+	}
+	return &emptypb.Empty{}, nil
+}
+
+// acceptOffer links an offer, and returns the receiver's end of it.
+func (l *Link) acceptOffer(f *relaypb.File) (int, error) {
 	ends, err := endsFor(f)
 	if err != nil {
 		return -1, err
