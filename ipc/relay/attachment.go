@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"math"
 	"os"
+	"sync"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/keeper"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 	"ssi/ipc/relay/relaypb"
 )
@@ -18,21 +21,58 @@ import (
 // what it is for.
 type attachment struct {
 	*relaypb.Attachment
-	fd  int
-	box *keeper.Box
+	fd     int
+	box    *keeper.Box
+	refund func() // set with box
 }
 
 // attachmentSize is the number of stored files, which tells an attachment from a journal.
 const attachmentSize = 2
+
+// maxAttachments limits the stored attachments of each role, so that the shelf always has room for journals.
+const maxAttachments = 16384
+
+// attachmentShares counts stored attachments by role, and by the user who dialed their link.
+type attachmentShares struct {
+	mu    sync.Mutex // a leaf
+	roles [relaypb.Attachment_SENDER + 1]rate.Shares
+}
+
+// charge counts an attachment until refund is called. It returns nil beyond the user's share of limit.
+func (s *attachmentShares) charge(role relaypb.Attachment_Role, uid uint32, limit int) (refund func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.roles[role].Allows(uid, limit) {
+		return nil
+	}
+	s.roles[role].Add(uid)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.roles[role].Remove(uid)
+	}
+}
 
 // attach stores a duplicate of fd. It returns nil if the link is not resumable.
 func (l *Link) attach(fd int, note *relaypb.Attachment) (a *attachment, err error) {
 	if l.resumable {
 		note.Link = l.number
 		a = &attachment{Attachment: note, fd: fd}
-		err = a.store(l.relay.shelf)
+		err = l.storeNew(a, maxAttachments)
 	}
 	return a, err
+}
+
+// storeNew stores an attachment if it is within the user's share of limit.
+func (l *Link) storeNew(a *attachment, limit int) error {
+	if a.refund = l.relay.attachments.charge(a.Role, l.call.Who.EUID, limit); a.refund == nil {
+		return unix.ENOBUFS
+	}
+	err := a.store(l.relay.shelf)
+	if err != nil {
+		a.refund()
+	}
+	return err
 }
 
 // store stores an attachment, or replaces its note.
@@ -55,6 +95,7 @@ func (a *attachment) store(shelf *keeper.Shelf) error {
 func (a *attachment) drop() {
 	if a != nil && a.box != nil {
 		a.box.Drop()
+		a.refund()
 		a.box = nil
 	}
 }
@@ -93,7 +134,7 @@ func (r *Relay) reattach(set []*os.File) error {
 	case relaypb.Attachment_SENDER:
 		l.side.(*senders).restore(a)
 	}
-	return a.store(r.shelf)
+	return l.storeNew(a, math.MaxInt32) // the previous daemon has admitted it
 }
 
 // needs reports whether a stored attachment agrees with the journals.

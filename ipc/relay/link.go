@@ -52,6 +52,7 @@ type Link struct {
 	cancel   context.CancelCauseFunc
 	closed   atomic.Bool // the far end is
 	replaced atomic.Bool // see logUnusable
+	unstored atomic.Bool // see warnUnstored
 	done     chan struct{}
 
 	// See resume.go.

@@ -70,7 +70,11 @@ func (l *Link) unstore(kept int) {
 	}
 }
 
+// warnUnstored logs the first descriptor of a link that could not be stored.
 func (l *Link) warnUnstored(err error) {
+	if l.unstored.Swap(true) {
+		return
+	}
 	l.relay.host.Log.Warn("a descriptor would not survive a crash of iod", "op", "relay", "name", l.call.Name,
 		"err", err)
 }

@@ -96,6 +96,8 @@ type Relay struct {
 	wg        sync.WaitGroup
 	linking   sync.Mutex // is held while an offer becomes a link
 
+	attachments attachmentShares
+
 	mu      sync.Mutex
 	users   rate.Shares // counts links by the user who dialed
 	links   map[uint64]*Link
