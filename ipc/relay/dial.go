@@ -32,7 +32,7 @@ func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 	ctx, cancel := r.host.WithTimeout(iod.ThroughOutages(ctx), dialTime)
 	defer cancel()
 	l := r.newLink(n, c)
-	if r.shelf != nil && (c.Type != unix.SOCK_DGRAM || r.restorers[c.Kind] != nil) {
+	if r.storesLinks() && (c.Type != unix.SOCK_DGRAM || r.restorers[c.Kind] != nil) {
 		l.number = rand.Uint64() | 1
 		defer r.announce(l.number)()
 	}
@@ -102,7 +102,7 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 		return
 	}
 	l := r.newLink(from.Node, callFromWire(&request, from.Node))
-	if l.number, l.resumable = request.Link, request.Link != 0 && r.shelf != nil; !l.resumable {
+	if l.number, l.resumable = request.Link, request.Link != 0 && r.storesLinks(); !l.resumable {
 		l.number = rand.Uint64()
 	}
 	l.receiveOn(s)

@@ -26,6 +26,10 @@ type Restorer func(c Call, dialed bool, restore func(End))
 // one, its datagram links are not resumable, because they occupy a name.
 func (r *Relay) HandleRestore(kind string, restorer Restorer) { r.restorers[kind] = restorer }
 
+// storesLinks reports whether new links can be resumable. An older PID 1 may roll back to a daemon that would neither
+// serve nor close them.
+func (r *Relay) storesLinks() bool { return r.shelf != nil && !r.host.Keep.OlderInit() }
+
 // store creates the journal of a link and puts it in the descriptor store.
 func (l *Link) store(e End) error {
 	description, err := proto.Marshal(&relaypb.Description{Request: l.request(), Answer: l.answer(nil),
