@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -181,7 +182,13 @@ func (s stored) join(e End) {
 
 // rerun is run for a link of the previous daemon.
 func (l *Link) rerun() {
+	const patience = 5 * time.Second
+	slow := time.AfterFunc(patience, func() {
+		l.relay.host.Log.Warn("a connection between nodes waits for the previous iod to exit", "op", "relay",
+			"name", l.call.Name, "peer", l.node, "todo", "check for a hung file server or device")
+	})
 	err := l.journal.Recover(l.ctx)
+	slow.Stop()
 	if s, is := l.side.(interface{ recover() error }); is && err == nil {
 		err = s.recover()
 	}
