@@ -155,6 +155,9 @@ func (s *fifos) holdsData(f *fifo) bool {
 	ctx, cancel := context.WithTimeout(s.ctx, askTime)
 	defer cancel()
 	for _, w := range s.inletsOf(f) {
+		if w.CatchUp(ctx) != nil { // after a restart, the data may still be in the writer's journal
+			return true
+		}
 		if n, _ := w.Unread(); n > 0 {
 			if writes, err := s.preserves(ctx, f, w.to); writes || err != nil {
 				return true

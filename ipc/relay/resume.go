@@ -235,7 +235,29 @@ func (r *Relay) sync(ctx context.Context, theirs *relaypb.Position) (*relaypb.Po
 	}
 	defer l.users.Done()
 	l.acknowledged(theirs.Offset)
-	return l.position(), nil
+	ours := l.position()
+	ours.Logged, _ = l.journal.Logged()
+	return ours, nil
+}
+
+// CatchUp waits until a resumable link has delivered what the other node has read so far, or has ended.
+func (l *Link) CatchUp(ctx context.Context) error {
+	if !l.resumable {
+		return nil
+	}
+	var theirs relaypb.Position
+	err := l.insist(ctx, func(ctx context.Context) error {
+		return l.relay.host.Call(ctx, l.node, methodSync, l.position(), &theirs)
+	})
+	if err != nil && !gone(err) {
+		return err
+	}
+	for range retry.Until(ctx, firstAttempt, lastAttempt) {
+		if l.delivered.Load() >= theirs.Logged || l.Ending() {
+			return nil
+		}
+	}
+	return context.Cause(ctx)
 }
 
 // Sync closes a link that the other node no longer has. It reports whether data is still on its way to that node.

@@ -499,8 +499,8 @@ def fifo_moves_with_both_ends():
     a.do("os.close(os.open(name, os.O_RDONLY | os.O_NONBLOCK))")
 
 
-def kill(node, role):
-    subprocess.run(["onnode", node, "sh", "-c", f"kill -9 $(localview pgrep -P 1 -xf 'ssi {role}')"], check=True)
+def kill(node, role, how="KILL"):
+    subprocess.run(["onnode", node, "sh", "-c", f"kill -{how} $(localview pgrep -P 1 -xf 'ssi {role}')"], check=True)
 
 
 @apart
@@ -548,6 +548,22 @@ def waiting_data_survives():
     b.says("[int(d.recv(9)) for _ in range(600)]", list(range(600)))
     count = b("os.close(w)\nn")
     a.says(f"list(map(int, (got + rest(r)).split())) == list(range({count})), os.close(r)", (True, None))
+
+
+@apart
+def fifo_data_in_journal():
+    """A reader on a third node must not skip what was written while the first reader's iod was down."""
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDONLY | os.O_NONBLOCK)")
+    b.do("import termios; w = os.open(name, os.O_WRONLY); os.write(w, b'x')")
+    a.says("polls(r, select.POLLIN)\nos.read(r, 9)", b"x")
+    kill(a.node, "iod", "STOP")
+    b.do("os.write(w, b'y')\nwhile any(fcntl.ioctl(w, termios.FIONREAD, bytes(4))): time.sleep(0.002)")
+    a.do("os.close(r)")
+    c.start("os.open(name, os.O_RDONLY | os.O_NONBLOCK)")
+    kill(a.node, "iod")
+    c.ends("EBUSY")
+    a.says("r = os.open(name, os.O_RDONLY)\nos.read(r, 9), os.close(r)", (b"y", None))
+    b.do("os.close(w)")
 
 
 @case

@@ -237,6 +237,7 @@ type Position struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Link          uint64                 `protobuf:"varint,1,opt,name=link,proto3" json:"link,omitempty"`
 	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Logged        uint64                 `protobuf:"varint,3,opt,name=logged,proto3" json:"logged,omitempty"` // in a reply, the end of the node's own log
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -281,6 +282,13 @@ func (x *Position) GetLink() uint64 {
 func (x *Position) GetOffset() uint64 {
 	if x != nil {
 		return x.Offset
+	}
+	return 0
+}
+
+func (x *Position) GetLogged() uint64 {
+	if x != nil {
+		return x.Logged
 	}
 	return 0
 }
@@ -773,10 +781,11 @@ const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\x04R\x04link\x12'\n" +
 	"\x04peer\x18\x03 \x01(\v2\x13.ssi.relay.IdentityR\x04peer\x12\x1b\n" +
-	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"6\n" +
+	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"N\n" +
 	"\bPosition\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xaa\x01\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
+	"\x06logged\x18\x03 \x01(\x04R\x06logged\"\xaa\x01\n" +
 	"\vDescription\x12,\n" +
 	"\arequest\x18\x01 \x01(\v2\x12.ssi.relay.RequestR\arequest\x12)\n" +
 	"\x06answer\x18\x02 \x01(\v2\x11.ssi.relay.AnswerR\x06answer\x12\x12\n" +
