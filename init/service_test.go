@@ -1,7 +1,6 @@
 package pid1
 
 import (
-	"errors"
 	"net"
 	"os"
 	"os/exec"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/keeper"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -133,12 +133,13 @@ func newStoring(t *testing.T, x *box) *storing {
 func (s *storing) take(t *testing.T) {
 	t.Helper()
 	for {
-		_ = s.conn.SetReadDeadline(time.Now().Add(time.Millisecond))
-		buf := make([]byte, 1000)
-		n, files, err := keeper.Receive(s.conn, buf)
-		if errors.Is(err, os.ErrDeadlineExceeded) {
+		queued := 0
+		testkit.Must(t, sys.Control(s.conn, func(fd int) error { queued = sys.Unread(fd); return nil }))
+		if queued == 0 {
 			return
 		}
+		buf := make([]byte, 1000)
+		n, files, err := keeper.Receive(s.conn, buf)
 		testkit.Must(t, err)
 		message, name, ok := strings.Cut(string(buf[:n]), "\nFDNAME=")
 		switch i := slices.Index(s.names, name); {
