@@ -2,6 +2,7 @@ package surrogate
 
 import (
 	"encoding/binary"
+	"errors"
 
 	"golang.org/x/sys/unix"
 
@@ -38,7 +39,7 @@ func (p *Process) Collect(pid int, ws unix.WaitStatus) (unix.Rusage, error) {
 		options = unix.WCONTINUED
 	}
 	_, used, err := p.waitid(unix.P_PID, pid, options)
-	if err == unix.ECHILD && options != unix.WEXITED { // it has exited since
+	if errors.Is(err, unix.ECHILD) && options != unix.WEXITED { // it has exited since
 		err = nil
 	}
 	return used, err
