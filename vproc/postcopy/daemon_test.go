@@ -136,6 +136,7 @@ type node struct {
 	source   string // the socket that it pulls from
 	listener *os.File
 	store    map[string]*os.File
+	conn     *net.UnixConn
 	serving  sync.WaitGroup
 }
 
@@ -159,7 +160,7 @@ func (n *node) start(t *testing.T, requests int) {
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env, cmd.ExtraFiles = append(os.Environ(), socketEnv+"="+n.source), []*os.File{theirs, n.listener}
 	cmd.SysProcAttr = &unix.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
-	n.dialog = startDialog(t, cmd)
+	n.dialog, n.conn = startDialog(t, cmd), conn
 	n.serving.Go(func() { n.serveStore(conn, requests) })
 }
 
@@ -190,6 +191,7 @@ func (n *node) restart() { n.restartFor(-1) }
 func (n *node) restartFor(requests int) {
 	n.kill()
 	n.serving.Wait()
+	_ = n.conn.Close() // an unread request would keep the userfaultfds open
 	n.start(n.t, requests)
 }
 
