@@ -210,7 +210,12 @@ class Driver:
         memory = "full" if name == "none" else random.choice(["full", "post"] + ["pre"] * (target != 1))
 
         def migrate():
-            print(self.migrate(target, "--memory", memory).stderr, end="", flush=True)
+            message = self.migrate(target, "--memory", memory).stderr
+            print(message, end="", flush=True)
+            # A crash ends a starting command with a new PID, such as migrate's part on the source (docs/processes.md).
+            # The migration that it has requested goes on, so wait for that.
+            while "its result is unknown" in message and "already being" in self.migrate(target).stderr:
+                time.sleep(0.05)
 
         self.place(source)
         print(f"{source} to {target}, {memory}: ", end="")
