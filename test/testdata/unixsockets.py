@@ -2,7 +2,7 @@
 
 With the same node three times, and a directory of its own, the kernel passes the same cases. Those that are
 marked tell how several nodes differ, and run only there."""
-import ast, os, signal, subprocess, sys
+import ast, os, select, signal, subprocess, sys
 
 AGENT = '''
 import array, errno, fcntl, hashlib, os, select, signal, socket, struct, sys, threading, time
@@ -526,6 +526,19 @@ def roles_die():
             c.says("os.open(name + '.fifo', os.O_RDONLY)", "EBUSY")
         second.do(f"os.close(os.open(name + '.fifo', os.O_RDONLY ^ os.O_WRONLY ^ os.{flags}))")
         first.ends(None)
+
+
+@apart
+def fifo_reader_closes_after_restart():
+    """A restarted iod cannot tell whether a reader that is running has completed its open."""
+    a.do("os.mkfifo(name)")
+    a.start("r = os.open(name, os.O_RDONLY)")
+    b.do("w = os.open(name, os.O_WRONLY)")
+    a.ends(None)
+    kill(a.node, "iod")
+    b.do("os.write(w, b'x')")
+    a.do("os.read(r, 1); os.close(r); sum(range(5_000_000))")
+    b.says("polls(w, 0), os.close(w)", (select.POLLERR, None))
 
 
 @apart
