@@ -31,6 +31,7 @@ func TestEvictedNodeReportsLoss(t *testing.T) {
 			f = twin(t, c, "/f")
 		} else {
 			f = keptOpen(t, c.Dir(1)+"/f", "", 0)
+			testkit.Must(t, f.Sync()) // the eviction must lose the writes, not the file
 		}
 		testkit.Must(t, writeAt(f, 0, string(make([]byte, page))))
 		c.Do(Silence(1))
