@@ -361,6 +361,11 @@ func TestNodeFails(t *testing.T) {
 	if got := said(w.m.Handle(ctx, w.request(caller(0), call.Kill, pid, 0))); got != "ETIMEDOUT" {
 		t.Errorf("no answer in time: %s", got)
 	}
+	ctx, cancel = context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	if got := said(w.m.Handle(ctx, w.request(caller(0), call.Kill, -1, 0))); got != "ETIMEDOUT" {
+		t.Errorf("kill(-1) with a silent node: %s", got)
+	}
 	fail(1<<30, unavailable, func() { w.peers.down.Store(true) })
 	if got := said(w.call(caller(0), call.Kill, pid, 0)); got != "ESRCH" {
 		t.Errorf("the node goes down meanwhile: %s", got)

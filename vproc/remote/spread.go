@@ -25,12 +25,12 @@ func (m *Remote) toMany(ctx context.Context, r *call.Request, t call.Target) cal
 	return call.Outcome{Continue: true}
 }
 
-// spansNodes reports whether t is a process group that may have members on other nodes. Calls to other groups
-// succeed without a silent node, so that job control works on an isolated one.
+// spansNodes reports whether t may include processes on other nodes. Calls to a process group that has never left this
+// node succeed without a silent node, so that job control works on an isolated one.
 func (m *Remote) spansNodes(r *call.Request, t call.Target) bool {
 	home := id.PID(t.ID).Home()
-	return t.Kind == call.OfGroup && (home != 0 && home != m.self || m.reaches(r, t) ||
-		home == m.self && m.cfg.Spread != nil && m.cfg.Spread(id.PID(t.ID)))
+	return t.Kind != call.OfGroup || home != 0 && home != m.self || m.reaches(r, t) ||
+		home == m.self && m.cfg.Spread != nil && m.cfg.Spread(id.PID(t.ID))
 }
 
 // askOthers has all other nodes that are UP execute r.
