@@ -139,6 +139,7 @@ func Open(c Config) (s *Space, err error) {
 	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))
+	c.API.Handle(api.ExecRevoke, api.With(s.rexec.HandleRevoke))
 
 	if s.procs, err = proctab.NewNode("/proc", self, locations{where}); err != nil {
 		return nil, err

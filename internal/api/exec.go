@@ -77,6 +77,16 @@ type ExecResumption struct {
 	Forwarder bool `json:"heir,omitempty"`
 }
 
+// ExecRevoke is the method by which rexecd revokes the token of a killed caller. It succeeds once the command neither
+// runs nor can start.
+const ExecRevoke = "ssi.exec.Revoke"
+
+// ExecRevocation is the parameters of ExecRevoke.
+type ExecRevocation struct {
+	Node  id.Node `json:"node"`
+	Token []byte  `json:"token"`
+}
+
 // ExecReply is the answer to ExecRun, before the frames.
 type ExecReply struct {
 	// Here tells that the caller had better become the command itself: it is of the

@@ -25,6 +25,7 @@ func methods() []method {
 		{MethodClusterRevoke, RevokeParams{}, RevokeReply{}}, {MethodClusterForce, ForceParams{}, ForceReply{}},
 		{MethodClusterRejoin, RejoinParams{}, RejoinReply{}},
 		{ExecRun, ExecRequest{}, ExecReply{}}, {ExecResume, ExecResumption{}, struct{}{}},
+		{ExecRevoke, ExecRevocation{}, struct{}{}},
 		{MethodMachineList, MachineListParams{}, MachineListReply{}},
 		{MethodMachineAdd, MachineAddParams{}, MachineAddReply{}}, {MethodMachineNext, MachineNextParams{},
 			MachineNext{}}, {MethodMachineChange, MachineChangeParams{}, MachineReply{}},

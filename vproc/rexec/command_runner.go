@@ -51,6 +51,8 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 	case err != nil:
 		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
 		f = protocol.Failf(errno.Invalid, r.c.Node, "%w", err)
+	case req == nil && again.UID == protocol.Revoke:
+		f = r.revoke(from, again.Session.Token)
 	case req == nil:
 		r.awaitLockHolder(again.Session.Token)
 		f = r.sessions.resume(from, *again, conn)

@@ -89,10 +89,16 @@ func (env *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == env.
 // killingGuests reports whether this node is killing the processes of other nodes. Those signals must not reach
 // processes that have migrated away.
 func (env *daemonEnv) killingGuests() bool {
-	_, err := os.Stat(keeper.EndMark)
+	ending := env.shuttingDown()
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	return err == nil || env.fenced != "" || env.closing()
+	return ending || env.fenced != ""
+}
+
+// shuttingDown reports whether the machine or this daemon is shutting down.
+func (env *daemonEnv) shuttingDown() bool {
+	_, err := os.Stat(keeper.EndMark)
+	return err == nil || env.closing()
 }
 
 // callSocket makes one request to a daemon of this node.

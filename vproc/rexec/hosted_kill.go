@@ -17,33 +17,41 @@ import (
 // killPoll is the longest interval between checks for the end of a command.
 const killPoll = 200 * time.Millisecond
 
-// signalOn sends a signal to a process on another node.
-func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) lifecycle.Answer {
-	call := func(method string, params, reply any) bool {
-		ctx, cancel := context.WithTimeout(env.ctx, controlTimeout)
-		defer cancel()
-		return callSocket(ctx, api.Socket, method, params, reply) == nil
-	}
+// callNodeDaemon makes one request to the node daemon, and reports whether it succeeded.
+func (env *daemonEnv) callNodeDaemon(method string, params, reply any) bool {
+	ctx, cancel := context.WithTimeout(env.ctx, controlTimeout)
+	defer cancel()
+	return callSocket(ctx, api.Socket, method, params, reply) == nil
+}
+
+// askNode returns the result of ask, unless this node has no lease or the other one was declared dead.
+func (env *daemonEnv) askNode(node id.Node, ask func() lifecycle.Answer) lifecycle.Answer {
 	var status api.ClusterStatus
 	switch {
-	case !call(api.MethodClusterStatus, api.StatusParams{}, &status):
+	case !env.callNodeDaemon(api.MethodClusterStatus, api.StatusParams{}, &status) || !status.Serving:
 		return lifecycle.Unanswered
-	case !status.Serving:
-		return lifecycle.Fenced
 	case !slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
 		return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
 	}):
 		return lifecycle.Gone
 	}
-	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(sig)}
-	var reply api.ProcessResults
-	switch {
-	case !call(api.ProcessSignal, kill, &reply) || len(reply.Results) != 1 || reply.Results[0].Error != "":
-		return lifecycle.Unanswered
-	case reply.Results[0].Errno == unix.ESRCH:
-		return lifecycle.Gone
-	}
-	return lifecycle.Delivered
+	return ask()
+}
+
+// signalOn sends a signal to a process on another node.
+func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) lifecycle.Answer {
+	return env.askNode(node, func() lifecycle.Answer {
+		kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(sig)}
+		var reply api.ProcessResults
+		answered := env.callNodeDaemon(api.ProcessSignal, kill, &reply)
+		switch {
+		case !answered || len(reply.Results) != 1 || reply.Results[0].Error != "":
+			return lifecycle.Unanswered
+		case reply.Results[0].Errno == unix.ESRCH:
+			return lifecycle.Gone
+		}
+		return lifecycle.Delivered
+	})
 }
 
 // signalCommand signals a placed command without its link. Other commands cannot be found, and count as ended.
@@ -67,18 +75,27 @@ func (h *hostedCaller) killCommand() {
 // awaitCommandEnd delays the parent of a surrogate that ended before its command, until the command cannot run any
 // more. Otherwise a supervisor would start a second copy. The relay normally kills the command (KindKilled).
 //
-// It does not wait on a node without a lease, where the surrogate would be unkillable for the whole outage, or during
-// a shutdown, which migrated processes survive.
+// It waits through an outage, but not during a shutdown, which migrated processes survive.
 func (h *hostedCaller) awaitCommandEnd() {
+	if h.host.killingGuests() {
+		return
+	}
+	_, finished := h.state.Finished()
 	began := time.Now()
 	for range retry.Until(h.host.ctx, time.Millisecond, killPoll) {
 		sig := unix.Signal(0)
-		if h.host.killingGuests() {
+		if h.host.shuttingDown() {
 			return
 		} else if time.Since(began) > protocol.GraceTimeout {
 			sig = unix.SIGKILL
 		}
-		if h.signalCommand(sig).ReleasesParent(sig) {
+		var answer lifecycle.Answer
+		if node, placed := h.location(); placed || finished || node == h.host.c.Node {
+			answer = h.signalCommand(sig)
+		} else {
+			answer = h.revoke()
+		}
+		if answer.ReleasesParent(sig) {
 			return
 		}
 	}

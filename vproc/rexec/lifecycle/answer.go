@@ -8,16 +8,13 @@ type Answer int
 const (
 	// Unanswered means that the signal may or may not have arrived.
 	Unanswered Answer = iota
-	// Fenced means that the home node has no lease.
-	Fenced
 	// Delivered means that the process existed and got the signal.
 	Delivered
 	// Gone means that the process has exited, or that its node was declared dead.
 	Gone
 )
 
-// ReleasesParent reports whether the parent of a killed caller may learn of its end, given the answer for sig. Fenced
-// is no proof that the command has stopped, but waiting would make the caller unkillable for the whole outage.
+// ReleasesParent reports whether the parent of a killed caller may learn of its end, given the answer for sig.
 func (a Answer) ReleasesParent(sig unix.Signal) bool {
-	return a == Gone || a == Fenced || a == Delivered && sig == unix.SIGKILL
+	return a == Gone || a == Delivered && sig == unix.SIGKILL
 }

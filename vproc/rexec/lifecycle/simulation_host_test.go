@@ -270,6 +270,22 @@ func (h *host) signal(p *process, sig unix.Signal) lifecycle.Answer {
 	return lifecycle.Delivered
 }
 
+// revoke models the revocation of a token, and the end of a command whose caller has closed.
+func (h *host) revoke(j *job) lifecycle.Answer {
+	if h.rexecd == nil {
+		return lifecycle.Unanswered
+	}
+	c := h.rexecd.sessions.Lookup(j.token)
+	if c == nil {
+		h.spend(&command{job: j})
+		return h.signal(j.process, unix.SIGKILL)
+	}
+	if c.process != nil {
+		h.callerGone(j)
+	}
+	return lifecycle.Unanswered
+}
+
 func (h *host) callerGone(j *job) {
 	if h.rexecd == nil {
 		return

@@ -111,7 +111,7 @@ func (s *simulation) newJob() {
 	s.repeat(step, func() bool { s.call(j); return !j.waited })
 	if s.oneIn(4) {
 		s.After(s.upTo(5*time.Second), func() {
-			j.killed = j.placed
+			j.killed = true
 			s.After(time.Second, func() { j.signal = unix.SIGKILL })
 		})
 	}
@@ -129,6 +129,11 @@ func (s *simulation) call(j *job) {
 	case j.waited:
 	case j.incarnation != s.incarnation:
 		s.wait(j, "host declared dead")
+	case j.killed && !j.placed && s.defect != "does not revoke":
+		s.toHost(j, func() {
+			a := s.host.revoke(j)
+			s.Send(hostNode, homeNode, func() { answer(a) })
+		})
 	case j.killed:
 		s.toHost(j, func() {
 			a := s.host.signal(j.process, sig)
@@ -247,6 +252,7 @@ func TestSimulationFindsDefects(t *testing.T) {
 		"does not expect a renewal":    "runs after wait",
 		"thaws after being dead":       "runs after wait",
 		"does not wait for the kill":   "runs after wait",
+		"does not revoke":              "runs after wait",
 		"does not sweep":               "waits forever",
 		"trusts any report":            "wrong status",
 	} {

@@ -51,6 +51,9 @@ type ResumeRequest struct {
 	Received uint64
 }
 
+// Revoke is the UID of a ResumeRequest that revokes its token. No user has it, so older versions reply NotFound.
+const Revoke = ^uint32(0)
+
 // Frame encodes r as a KindResume frame.
 func (r ResumeRequest) Frame() []byte { return Frame(KindResume|Loose, wire.Append(nil, r)...) }
 
