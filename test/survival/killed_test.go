@@ -50,3 +50,22 @@ func TestKilledWhileStarting(t *testing.T) {
 		c.ExpectEqual("the parent", c.WaitJob(3, "parent"), "137\n0")
 	}
 }
+
+// TestRejoinClosesSockets: a node that was declared dead resets the connections and frees the ports that had migrated
+// from it.
+func TestRejoinClosesSockets(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.StartJob(3, "server", `/usr/bin/python3 -uc 'import os, socket
+s = socket.create_server(("", 7001)); print(os.getpid())
+peer = s.accept(); print("connected"); s.accept()' 2>&1 | cat`)
+	c.WaitMatch(3, "cat /run/server", `^\d+\n$`)
+	c.StartJob(3, "client", "bash -c 'cat </dev/tcp/10.85.0.3/7001; echo $?'")
+	c.WaitOutput(3, "cat /run/server", "connected")
+	c.Script(3, "migrate 2 $(head -n 1 /run/server)")
+	isolate(c, 3)
+	c.WaitState(1, 3, api.Down)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.ExpectEqual("client", c.WaitJob(3, "client"), "cat: -: Connection reset by peer\n1")
+	c.WaitMatch(3, "ss -Htn state listening state established sport = :7001 | wc -l", "^0")
+}

@@ -92,6 +92,9 @@ func (eng *Engine) NodeDown(node id.Node) {
 	eng.pages.NodeDown(node)
 }
 
+// DeclaredDead releases what the other nodes gave up when they declared this node dead.
+func (eng *Engine) DeclaredDead() { eng.steering.DeclaredDead() }
+
 // InUse reports whether any process depends on socket forwarding or post-copy.
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 

@@ -299,6 +299,9 @@ func (d *Daemon) handleMessage(k byte, data []byte) {
 			func(peer id.Node) bool { return peer == node })
 	case k == protocol.MsgFence:
 		d.Fence(string(data))
+		if string(data) == protocol.DeclaredDead {
+			d.migrations.DeclaredDead()
+		}
 	case k == protocol.MsgServe:
 		d.unfence()
 	case k == protocol.MsgLease && len(data) == 4:

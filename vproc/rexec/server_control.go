@@ -117,7 +117,7 @@ func (c *control) serve(conn net.Conn) {
 // sendState tells rexecd what it may have missed while disconnected. c.mu must be held.
 func (c *control) sendState() {
 	if c.expired {
-		c.send(protocol.Message(protocol.MsgFence, []byte("it was declared dead")...))
+		c.send(protocol.Message(protocol.MsgFence, []byte(protocol.DeclaredDead)...))
 		c.expired = false
 		if err := c.s.saveIncarnation(); err != nil {
 			c.s.log.Error("cannot record the incarnation; a restart of the node daemon will kill remote commands",

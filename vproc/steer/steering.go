@@ -83,6 +83,13 @@ func (s *Steering) NodeDown(n id.Node) {
 	}
 }
 
+// DeclaredDead tells that this node was declared dead. The other nodes have then given up its sockets.
+func (s *Steering) DeclaredDead() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reset(func(*route) bool { return true })
+}
+
 // Ended tells that a process has ended, whose ports may be wanted again at once.
 func (s *Steering) Ended() {
 	s.mu.Lock()

@@ -324,12 +324,11 @@ class Append(Workload):
 class Migrate(Workload):
     """A child keeps the blocks that it receives by TCP and answers with their checksum, while its parent moves it."""
 
-    pause, block, timeout = 4, 32 << 10, 15
+    pause, block = 4, 32 << 10
 
     def open(self):
         self.memory, self.node = random.randbytes(16 * self.block), NODE
         with socket.create_server((f"10.85.0.{NODE}", 0)) as listener:
-            listener.settimeout(self.timeout)
             address, self.child = listener.getsockname(), os.fork()
             if self.child == 0:
                 try:
@@ -337,7 +336,6 @@ class Migrate(Workload):
                 finally:
                     os._exit(0)
             connection = listener.accept()[0]
-        connection.settimeout(self.timeout)
         self.stream = connection.makefile("rwb")
 
     def absorb(self, block):
@@ -348,7 +346,7 @@ class Migrate(Workload):
         os.closerange(3, 1024)
         os.dup2(0, 1)
         os.dup2(0, 2)
-        stream = socket.create_connection(address, 4 * self.timeout).makefile("rwb")
+        stream = socket.create_connection(address).makefile("rwb")
         while len(block := stream.read(self.block)) == self.block:
             stream.write(self.absorb(block))
             stream.flush()

@@ -50,6 +50,9 @@ func Message(k byte, data ...byte) []byte {
 	return append(b, data...)
 }
 
+// DeclaredDead is the cause in the MsgFence that follows a rejoin.
+const DeclaredDead = "it was declared dead"
+
 // PIDMessage encodes MsgPlaceholder or MsgPlaced.
 func PIDMessage(k byte, pid int32, is bool) []byte {
 	return Message(k, append(binary.BigEndian.AppendUint32(nil, uint32(pid)), Flag(is))...)
