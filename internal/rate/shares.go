@@ -22,6 +22,12 @@ func (s *Shares) Add(uid uint32) { s.AddN(uid, 1) }
 // Remove undoes Add.
 func (s *Shares) Remove(uid uint32) { s.AddN(uid, -1) }
 
+// Reset returns all units.
+func (s *Shares) Reset() {
+	s.total = 0
+	clear(s.held)
+}
+
 // AddN is Add for n units. A negative n returns units.
 func (s *Shares) AddN(uid uint32, n int) {
 	if s.held == nil {

@@ -333,7 +333,7 @@ func (g *guest) release(l *leaving) {
 			if errors.Is(err, unix.EAGAIN) {
 				break
 			} else if err == nil {
-				g.tunnel.send(frameReturn, p.all)
+				g.tunnel.sendPacket(g.userOf(l.flow), frameReturn, p.all)
 			}
 		}
 	}

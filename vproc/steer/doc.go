@@ -35,7 +35,7 @@
 // for another node.
 //
 // The package allows maxRoutes flows per owner, maxRelays relays, maxQueued bytes per queue, and maxProxies datagram
-// senders that can receive replies. Users have shares of the flows and relays. ICMP is not forwarded.
+// senders that can receive replies. Users have shares of the flows, relays and queues. ICMP is not forwarded.
 //
 // The package must never let two sockets answer for one connection, or send a packet for a socket that is not one of
 // its guests.

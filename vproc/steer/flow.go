@@ -61,25 +61,27 @@ func (f flow) bound() []flow {
 type entry struct {
 	flow
 	state uint8
+	uid   uint32
 }
 
 // parseTable reads one: Documentation/networking/proc_net_tcp.rst of Linux.
 func parseTable(protocol uint8, text string) (all []entry) {
 	for line := range strings.Lines(text) {
 		f := strings.Fields(line)
-		if len(f) < 4 {
+		if len(f) < 8 {
 			continue
 		}
 		local, ok1 := parseEndpoint(f[1])
 		remote, ok2 := parseEndpoint(f[2])
 		state, err := strconv.ParseUint(f[3], 16, 8)
-		if !ok1 || !ok2 || err != nil {
+		uid, failed := strconv.ParseUint(f[7], 10, 32)
+		if !ok1 || !ok2 || err != nil || failed != nil {
 			continue
 		}
 		if protocol == unix.IPPROTO_UDP {
 			remote = endpoint{}
 		}
-		all = append(all, entry{flow{protocol, local, remote}, uint8(state)})
+		all = append(all, entry{flow{protocol, local, remote}, uint8(state), uint32(uid)})
 	}
 	return all
 }

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/rate"
 	"ssi/internal/retry"
 )
 
@@ -38,15 +38,16 @@ type guest struct {
 	label       *os.File      // the memory file in box
 	hasReleased bool          // label lists some sockets
 
-	tunnel   *tunnel        // what is sent waits in it until it is connected
-	marks    map[flow]*mark // sockets that are not simply here
-	queued   int            // bytes in their queues
-	claimed  map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
-	arrived  []entry        // since that table was read
-	lost     map[flow]bool  // connections that are being reset
-	orphaned bool           // the owner has left the cluster
-	crashed  bool           // the guest exists only to deliver frameLost
-	moves    int            // that are under way
+	tunnel   *tunnel         // what is sent waits in it until it is connected
+	marks    map[flow]*mark  // sockets that are not simply here
+	queued   rate.Shares     // bytes in their queues
+	users    map[flow]uint32 // the users of the sockets in the last report
+	claimed  map[flow]bool   // since the last report but one: the table of the kernel may skip a socket
+	arrived  []entry         // since that table was read
+	lost     map[flow]bool   // connections that are being reset
+	orphaned bool            // the owner has left the cluster
+	crashed  bool            // the guest exists only to deliver frameLost
+	moves    int             // that are under way
 	used     time.Time
 	answered time.Time // when the owner last answered a report
 }
@@ -55,7 +56,7 @@ type guest struct {
 type mark struct {
 	arrives bool      // else it leaves
 	left    time.Time // zero: not yet
-	queue   [][]byte
+	queue   packetQueue
 }
 
 // guestOf finds or makes the guests of an owner, for a move. The lock is held.
@@ -134,6 +135,10 @@ func (s *Steering) report(g *guest) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	here := map[flow]bool{}
+	g.users = make(map[flow]uint32, len(all))
+	for _, e := range all {
+		g.users[e.flow] = e.uid
+	}
 	for _, e := range append(all, g.arrived...) {
 		if m := g.marks[e.flow]; e.state != unix.BPF_TCP_TIME_WAIT && (m == nil || !m.arrives && m.left.IsZero()) {
 			here[e.flow] = true
@@ -214,7 +219,7 @@ func (s *Steering) takeFromSocket(g *guest, p packet) {
 	case g.lost[f] && p.flags()&flagAck != 0:
 		g.send(signal(f, flagReset, binary.BigEndian.Uint32(p.inner[8:])))
 	case g.marks[f] == nil || !g.marks[f].arrives:
-		g.tunnel.send(frameSent, binary.BigEndian.AppendUint16(nil, p.cut), p.all)
+		g.tunnel.sendPacket(g.userOf(f), frameSent, binary.BigEndian.AppendUint16(nil, p.cut), p.all)
 	}
 }
 
@@ -240,22 +245,14 @@ func (g *guest) deliver(p packet) {
 		}
 		g.send(p)
 	case !m.left.IsZero():
-		g.tunnel.send(frameReturn, p.all)
-	case g.queued < maxQueued:
-		m.queue, g.queued = append(m.queue, slices.Clone(p.all)), g.queued+len(p.all)
+		g.tunnel.sendPacket(g.userOf(p.receiver()), frameReturn, p.all)
+	default:
+		m.queue.add(&g.queued, g.userOf(p.receiver()), p)
 	}
 }
 
 // flush delivers what has waited.
-func (g *guest) flush(m *mark) {
-	queue := m.queue
-	m.queue = nil
-	for _, b := range queue {
-		g.queued -= len(b)
-		p, _ := parse(b)
-		g.deliver(p)
-	}
-}
+func (g *guest) flush(m *mark) { m.queue.drain(&g.queued, g.deliver) }
 
 // ServeOwner serves a tunnel that Config.Connect has asked for, until it ends.
 func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {

@@ -37,7 +37,7 @@ type route struct {
 	v6only  bool
 	uid     uint32   // is charged for it
 	holder  *os.File // the placeholder; nil: that of its listener
-	queue   [][]byte
+	queue   packetQueue
 }
 
 // The methods of this file want Steering.mu to be held, unless they are exported or say otherwise.
@@ -120,23 +120,20 @@ func (s *Steering) forward(p packet) bool {
 	case r == nil:
 		return false
 	case s.tunnels[r.node] != nil:
-		s.tunnels[r.node].send(framePacket, p.all)
-	case s.queued < maxQueued:
-		r.queue, s.queued = append(r.queue, slices.Clone(p.all)), s.queued+len(p.all)
+		s.tunnels[r.node].sendPacket(r.uid, framePacket, p.all)
+	default:
+		r.queue.add(&s.queued, r.uid, p)
 	}
 	return true
 }
 
 // flush passes on what has waited: to the node of the route, or if it is none any more to the kernel.
 func (s *Steering) flush(r *route) {
-	queue := r.queue
-	r.queue = nil
-	for _, b := range queue {
-		s.queued -= len(b)
-		if p, _ := parse(b); !s.forward(p) {
+	r.queue.drain(&s.queued, func(p packet) {
+		if !s.forward(p) {
 			s.raw.send(p)
 		}
-	}
+	})
 }
 
 // emit sends a packet of a guest.
@@ -256,9 +253,7 @@ func (s *Steering) drop(match func(flow, *route) bool) {
 		}
 	}
 	for _, r := range gone {
-		for _, b := range r.queue {
-			s.queued -= len(b)
-		}
+		r.queue.drain(&s.queued, func(packet) {})
 		s.setHolder(r, nil)
 	}
 	s.narrow()

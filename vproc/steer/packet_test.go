@@ -75,12 +75,12 @@ func TestSegments(t *testing.T) {
 
 func TestParseTable(t *testing.T) {
 	got := parseTable(unix.IPPROTO_TCP, `  sl  local_address rem_address   st tx_queue
-   0: 0100007F:0050 00000000:0000 0A 00000000:00000000
-   1: 0000000000000000FFFF00000100000A:1267 0000000000000000FFFF00000300000A:9C40 01 00000000:00000000
-   2: 00000000000000000000000001000000:0007 nonsense 01 00000000:00000000
+   0: 0100007F:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1001
+   1: 0000000000000000FFFF00000100000A:1267 0000000000000000FFFF00000300000A:9C40 01 00000000:00000000 00:00000000 00000000  1001
+   2: 00000000000000000000000001000000:0007 nonsense 01 00000000:00000000 00:00000000 00000000  1001
 `)
-	want := []entry{{flow{unix.IPPROTO_TCP, at("127.0.0.1:80"), endpoint{}}, unix.BPF_TCP_LISTEN},
-		{flow{unix.IPPROTO_TCP, at("10.0.0.1:4711"), at("10.0.0.3:40000")}, unix.BPF_TCP_ESTABLISHED}}
+	want := []entry{{flow{unix.IPPROTO_TCP, at("127.0.0.1:80"), endpoint{}}, unix.BPF_TCP_LISTEN, 1001},
+		{flow{unix.IPPROTO_TCP, at("10.0.0.1:4711"), at("10.0.0.3:40000")}, unix.BPF_TCP_ESTABLISHED, 1001}}
 	if !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
@@ -136,9 +136,9 @@ func TestAcknowledgementsAreThinned(t *testing.T) {
 	kept := [][]byte{ack(one, flagAck, 5), ack(one, flagAck, 5), ack(other, flagAck, 6), ack(other, flagAck|flagFin, 7),
 		ack(other, flagAck, 8, 'x'), ack(other, flagAck, 9), ack(other, flagAck, 8)}
 	got, want := newTunnel(), []byte(nil)
-	got.send(framePacket, ack(one, flagAck, 1<<32-1))
+	got.sendPacket(0, framePacket, ack(one, flagAck, 1<<32-1))
 	for _, p := range kept {
-		got.send(framePacket, p)
+		got.sendPacket(0, framePacket, p)
 		want = append(append(want, framePacket, 0, 0, byte(len(p))), p...)
 	}
 	if !bytes.Equal(got.queue, want) {

@@ -41,7 +41,7 @@ type Steering struct {
 	mu      sync.Mutex
 	raw     *capture // nil: not yet
 	routes  map[flow]*route
-	queued  int                 // bytes in their queues
+	queued  rate.Shares         // bytes in their queues
 	tunnels map[id.Node]*tunnel // to where their sockets live
 	guests  map[id.Node]*guest  // by their owners
 	relays  map[*relay]uint32   // with the user who is charged

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"ssi/internal/rate"
 	"ssi/internal/resume"
 	"ssi/internal/wire"
 )
@@ -42,21 +43,35 @@ type tunnel struct {
 
 	mu    sync.Mutex
 	queue []byte
-	last  int // where its last frame begins
+	last  int         // where its last frame begins
+	users rate.Shares // bytes of packets in queue
 }
 
 func newTunnel() *tunnel { return &tunnel{more: make(chan struct{}, 1)} }
 
-// send never blocks.
+// send queues a frame that is not a packet. It never blocks.
 func (t *tunnel) send(kind byte, parts ...[]byte) {
 	if t == nil {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.queue) > maxQueued && kind <= frameReturn || len(t.queue) > 2*maxQueued { // a report says the rest again
-		return
+	if len(t.queue) <= 2*maxQueued { // a report says the rest again
+		t.appendFrame(kind, parts)
 	}
+}
+
+// sendPacket is send for a user's packet, which is dropped if the user's share of the queue is full.
+func (t *tunnel) sendPacket(uid uint32, kind byte, parts ...[]byte) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if before := len(t.queue); t.users.Allows(uid, maxQueued) {
+		t.appendFrame(kind, parts)
+		t.users.AddN(uid, len(t.queue)-before)
+	}
+}
+
+func (t *tunnel) appendFrame(kind byte, parts [][]byte) {
 	at := len(t.queue)
 	if kind == framePacket && at > 0 && t.queue[t.last] == framePacket &&
 		supersedes(parts[0], t.queue[t.last+resume.HeadSize:]) {
@@ -118,6 +133,7 @@ func (t *tunnel) write(ctx context.Context) {
 		}
 		t.mu.Lock()
 		b, t.queue = t.queue, b[:0]
+		t.users.Reset()
 		t.mu.Unlock()
 		if len(b) == 0 {
 			continue
