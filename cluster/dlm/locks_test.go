@@ -160,7 +160,7 @@ func TestLocksSimulation(t *testing.T) {
 func TestLockOfADeadNode(t *testing.T) {
 	ctx, one := t.Context(), records{store: &shaky{state: registry.NewStore(), fails: never}, writer: "1"}
 	testkit.Must(t, setSpace(ctx, &one, 1, 2))
-	two := records{one.store, "2", one.view}
+	two := records{store: one.store, writer: "2", view: one.view}
 	ask := func(r *records, n id.Node, inode uint64, want int32) {
 		t.Helper()
 		a, err := r.try(ctx, life{n, 1}, request{Op: opLock, Exclusive: true, Inode: inode})

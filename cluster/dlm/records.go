@@ -33,6 +33,7 @@ type records struct {
 	store  store
 	writer string
 	view   registry.View
+	usage  usage
 }
 
 // refresh gets all that was written before.
@@ -119,7 +120,13 @@ func (r *records) try(ctx context.Context, by life, req request) (request, error
 		if slices.Equal(before, after) {
 			return answer, nil
 		}
+		if room, err := r.hasRoom(uid, len(after)-len(before)); !room {
+			return req.answer(noRoom), err
+		}
 		done, err := r.swap(ctx, key, after, len(after) == 0)
+		if done {
+			r.usage.replace(before, after)
+		}
 		if errno.KindOf(err) == errno.Full && req.Op == opLock {
 			return req.answer(noRoom), nil
 		}
