@@ -57,6 +57,11 @@ func (t *Transport) converse(ctx context.Context, n id.Node, method string, req 
 	if p == nil {
 		return withOp(errno.New(errno.Unavailable, "", n, "no such node, or the daemon is stopping"), opOf(method), n)
 	}
+	release, err := p.acquireShare(ctx, req)
+	if err != nil {
+		return withOp(err, opOf(method), n)
+	}
+	defer release()
 	l, err := p.reachable(t.control(method))
 	if err != nil {
 		return withOp(err, opOf(method), n)

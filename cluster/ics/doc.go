@@ -56,7 +56,8 @@
 // newest. Streams are limited per peer and direction, and calls in progress per connection by count and bytes; the
 // excess fails with errno.Full. Handshakes from unknown addresses are limited in total and per address. Peer
 // addresses have a separate quota, so unknown hosts cannot lock members out. Every unary call has a deadline
-// (Limits.CallTimeout by default); a streaming call may last as long as both ends are members.
+// (Limits.CallTimeout by default); a streaming call may last as long as both ends are members. A call for a user
+// other than root (rate.WithUser) first waits for that user's share of the connection.
 //
 // At most Limits.BulkProcs goroutines process bulk data at once (see turns). This leaves one Go scheduler processor
 // free for messages, one for the reader that blocks in the kernel, and one for another such goroutine in the

@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 )
 
 // peer is the transport's side of one node, kept until Close: its number may
@@ -22,6 +23,8 @@ type peer struct {
 	first   atomic.Pointer[string] // the address to try first, of a peer with several
 	streams [2]atomic.Int32        // bulk streams: out, in
 	dials   chan struct{}          // one place per handshake in progress
+
+	userCalls *rate.Semaphore
 
 	narrow   atomic.Bool // its path drops large packets
 	checking atomic.Bool // see CheckPath
@@ -45,7 +48,8 @@ type life struct {
 const peerDials = 32
 
 func newPeer(t *Transport, n id.Node) *peer {
-	p := &peer{t: t, node: n, dials: make(chan struct{}, peerDials), in: map[id.Incarnation]*inbound{}}
+	p := &peer{t: t, node: n, dials: make(chan struct{}, peerDials), in: map[id.Incarnation]*inbound{},
+		userCalls: newUserCalls(t.limits)}
 	l := &life{epoch: t.view.Load().epoch}
 	l.ctx, l.end = context.WithCancelCause(t.ctx)
 	p.life.Store(l)

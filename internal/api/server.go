@@ -259,7 +259,7 @@ func (s *Server) serve(conn *net.UnixConn) {
 
 // handle runs one call; an error means the connection is of no more use.
 func (s *Server) handle(c *Call, req call) error {
-	ctx, cancel := context.WithCancel(s.ctx)
+	ctx, cancel := context.WithCancel(rate.WithUser(s.ctx, c.Peer.UID))
 	defer cancel()
 	h, ok := s.handlers[req.Method]
 	switch {

@@ -16,7 +16,12 @@ type Semaphore struct {
 
 	mu            sync.Mutex
 	held, waiting Shares
-	queue         fairQueue[chan struct{}]
+	queue         fairQueue[waiter]
+}
+
+type waiter struct {
+	units   int
+	granted chan struct{}
 }
 
 // NewSemaphore returns a semaphore with limit units. Users also share the maxWaiting places in its queue.
@@ -25,11 +30,14 @@ func NewSemaphore(limit, maxWaiting int) *Semaphore {
 }
 
 // Acquire takes a unit for a user, or fails with ErrQueueFull or the error of ctx. It ignores ctx unless it must wait.
-func (s *Semaphore) Acquire(ctx context.Context, uid uint32) error {
+func (s *Semaphore) Acquire(ctx context.Context, uid uint32) error { return s.AcquireN(ctx, uid, 1) }
+
+// AcquireN is Acquire for n units, which must fit into one user's share.
+func (s *Semaphore) AcquireN(ctx context.Context, uid uint32, n int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.allows(uid) {
-		s.held.Add(uid)
+	if s.held.AllowsN(uid, n, s.limit) {
+		s.held.AddN(uid, n)
 		return nil
 	}
 	if !s.waiting.Allows(uid, s.maxWaiting) {
@@ -37,37 +45,45 @@ func (s *Semaphore) Acquire(ctx context.Context, uid uint32) error {
 	}
 	s.waiting.Add(uid)
 	defer s.waiting.Remove(uid)
-	granted := make(chan struct{})
-	s.queue.push(uid, granted)
+	w := waiter{n, make(chan struct{})}
+	s.queue.push(uid, w)
 	s.mu.Unlock()
 	select {
-	case <-granted:
+	case <-w.granted:
 		s.mu.Lock()
 		return nil
 	case <-ctx.Done():
 	}
 	s.mu.Lock()
-	i := slices.Index(s.queue.items[uid], granted)
+	i := slices.Index(s.queue.items[uid], w)
 	if i < 0 { // granted meanwhile
 		return nil
 	}
 	s.queue.remove(uid, i)
+	s.grant() // the user's next request may be smaller
 	return ctx.Err()
 }
 
 // Release returns a user's unit.
-func (s *Semaphore) Release(uid uint32) {
+func (s *Semaphore) Release(uid uint32) { s.ReleaseN(uid, 1) }
+
+// ReleaseN returns n of a user's units.
+func (s *Semaphore) ReleaseN(uid uint32, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.held.Remove(uid)
+	s.held.AddN(uid, -n)
+	s.grant()
+}
+
+// grant wakes the waiters whose units are available.
+func (s *Semaphore) grant() {
+	fits := func(uid uint32) bool { return s.held.AllowsN(uid, s.queue.items[uid][0].units, s.limit) }
 	for {
-		next, granted, ok := s.queue.pop(s.allows)
+		uid, w, ok := s.queue.pop(fits)
 		if !ok {
 			return
 		}
-		s.held.Add(next)
-		close(granted)
+		s.held.AddN(uid, w.units)
+		close(w.granted)
 	}
 }
-
-func (s *Semaphore) allows(uid uint32) bool { return s.held.Allows(uid, s.limit) }

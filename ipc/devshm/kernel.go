@@ -11,6 +11,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 	"ssi/internal/sys"
 )
 
@@ -21,7 +22,7 @@ const rootTime = time.Second
 func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	waiting, end := s.requestContext(ctx, r)
 	defer end()
-	q := request{s, waiting, r}
+	q := request{s, rate.WithUser(waiting, r.UID), r}
 	if r.Op == fuse.Release {
 		q.releaseLocks()
 	}

@@ -11,6 +11,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/rate"
 	"ssi/internal/retry"
 )
 
@@ -27,7 +28,7 @@ func (m *Remote) ask(ctx context.Context, n id.Node, a ask) (reply call.Reply, t
 	req := &wrapperspb.BytesValue{Value: a.encode()}
 	for range retry.Until(ctx, firstPause, maxPause) {
 		var answer wrapperspb.BytesValue
-		err := m.cfg.Peers.Call(ctx, n, methodCall, req, &answer)
+		err := m.cfg.Peers.Call(rate.WithUser(ctx, a.r.Caller.UID), n, methodCall, req, &answer)
 		if err == nil {
 			reply, to, err := decodeAnswer(answer.GetValue())
 			if err != nil {
