@@ -80,6 +80,26 @@ func TestUnlockFlushesMapping(t *testing.T) {
 	}
 }
 
+// A node that died without unsent stores does not make the next server treat the file as damaged.
+func TestRestartAfterCleanDeath(t *testing.T) {
+	for _, end := range []Step{Kill(Server), PowerCut(Server)} {
+		s := newSharedMapping(t, 0)
+		testkit.Must(t, unix.Flock(int(s.files[0].Fd()), unix.LOCK_UN))
+		records := s.Export + "/.cfs/mapped"
+		s.Do(PowerCut(1), Evict(1))
+		testkit.Eventually(t, "the dead node's record is removed", func() bool {
+			left, err := os.ReadDir(records)
+			testkit.Must(t, err)
+			return len(left) == 0
+		})
+		syncDirectory(t, records)
+		s.Do(end, Run(Server), Evict(1))
+		if got, err := loadMapped(s.mappings[1][page:], 3); got != "new" {
+			t.Errorf("%s: the survivor has %q: %v", end.Act, got, err)
+		}
+	}
+}
+
 // Survivors get errors instead of memory that has gone back in time, until all have closed the file.
 func TestLostStores(t *testing.T) {
 	for name, death := range map[string][]Step{

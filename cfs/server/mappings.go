@@ -140,9 +140,13 @@ func (s *Server) markWithGrant(l *link, granted *rpc.Entry) {
 
 // loseMappings is called for an evicted session before its tokens are dropped.
 func (s *Server) loseMappings(c *session) {
+	var clean []rpc.Handle
 	for h, records := range s.mappings.files {
 		record := records[c.mark.Session]
-		if record == nil || c.ready && (!record.dirty || s.tokens.Held(c.node, h) != token.Write) {
+		if record == nil {
+			continue
+		} else if c.ready && (!record.dirty || s.tokens.Held(c.node, h) != token.Write) {
+			clean = append(clean, h)
 			continue
 		}
 		record.lost = true
@@ -150,6 +154,23 @@ func (s *Server) loseMappings(c *session) {
 		s.config.Log.Warn("stores to a mapped file may be lost; it returns EIO until its users have reopened it",
 			"op", "cfs", "export", s.config.Dir, "node", c.node, "file", path)
 	}
+	if session := c.mark.Session; len(clean) > 0 {
+		s.serving.Go(func() { s.retireMappings(session, clean) })
+	}
+}
+
+// retireMappings removes the clean records of an evicted session once their files are on the disk. The next server
+// would take such a record for lost stores.
+func (s *Server) retireMappings(session uint64, files []rpc.Handle) {
+	s.mu.Lock()
+	for _, h := range files {
+		if !s.Lost() && s.syncFile(h) {
+			s.mappings.remove(h, session)
+		}
+	}
+	dir := s.mappings.dir
+	s.mu.Unlock()
+	_ = unix.Fsync(dir) // else a power cut makes the files damaged, which is safe
 }
 
 // clearDamage ends the damage of a file unless a node has it open, and reports whether it is usable.
