@@ -21,8 +21,6 @@ import (
 const (
 	// maxRoutes is how many sockets of a node may live on others.
 	maxRoutes = 96 << 10
-	// parkTime is how long a socket may be on its way: until then it has a placeholder.
-	parkTime = 2 * time.Minute
 	// resetAttempts is how often the peer of a lost connection is probed. Linux answers at most twice a second.
 	resetAttempts = 5
 )
@@ -80,16 +78,7 @@ func (s *Steering) openCapture() (err error) {
 	for i, read := range []reader{readWhole, readSegment} {
 		s.wg.Go(func() { read.each(s.raw.sockets[i], s.captured) })
 	}
-	s.wg.Go(func() {
-		for began := time.Now(); retry.Pause(s.ctx, parkTime/4) == nil; {
-			s.mu.Lock()
-			if time.Since(began) > parkTime {
-				s.dropLost(unknownHost)
-			}
-			s.reset(func(r *route) bool { return r.node == 0 && time.Since(r.since) > parkTime })
-			s.mu.Unlock()
-		}
-	})
+	s.wg.Go(s.expireRoutes)
 	return nil
 }
 

@@ -57,14 +57,15 @@ type Steering struct {
 	namespaces, guards, transits, storedRelays, storedEnds *keeper.Shelf // set by Recover
 
 	placeholders *keeper.FileSet
-	awaited      map[id.Node]int // reports that are due before unclaimed routes are dropped
+	awaited      map[id.Node]int       // reports that are due before unclaimed routes are dropped
+	deaths       map[id.Node]time.Time // when each node last died; 0 is any node
 }
 
 // New makes a Steering. The caller must close it.
 func New(c Config) *Steering {
 	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
 		relays: map[*relay]uint32{}, files: map[string]int{}, guestFiles: map[string]*guestFile{},
-		draining: map[*left]bool{}, forwarders: map[uint64]*forwarder{}}
+		draining: map[*left]bool{}, forwarders: map[uint64]*forwarder{}, deaths: map[id.Node]time.Time{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -74,6 +75,7 @@ func New(c Config) *Steering {
 func (s *Steering) NodeDown(n id.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.deaths[n], s.deaths[0] = time.Now(), time.Now()
 	s.dropLost(n)
 	s.countReports(n, awaitedReports)
 	s.forgetHost(n)
