@@ -38,7 +38,8 @@ func (s *Server) HandleRevoke(ctx context.Context, call *api.Call, in api.ExecRe
 		return err
 	}
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	request := protocol.ResumeRequest{Session: protocol.Session{Token: lifecycle.Token(in.Token)}, UID: protocol.Revoke}
+	request := protocol.ResumeRequest{Session: protocol.Session{Token: lifecycle.Token(in.Token)},
+		UID: protocol.Revoke}
 	if _, err := conn.Write(request.Frame()); err != nil {
 		return err
 	}
@@ -56,8 +57,8 @@ func (s *Server) HandleRevoke(ctx context.Context, call *api.Call, in api.ExecRe
 	return call.Reply(struct{}{})
 }
 
-// revoke prevents a start with a token. The result is NotFound if no process of that token is left. An existing command
-// ends when its node learns that the caller is gone.
+// revoke prevents a start with a token. The result is NotFound if no process of that token is left. An existing
+// command ends when its node learns that the caller is gone.
 func (r *commandRunner) revoke(from id.Node, token lifecycle.Token) *Failure {
 	r.mu.Lock()
 	exists := r.sessions.byToken.Lookup(token) != nil

@@ -9,8 +9,8 @@ import (
 const (
 	// parkTime is how long a migrating socket may remain unclaimed.
 	parkTime = 2 * time.Minute
-	// lostTime replaces parkTime if the socket may have died with a node. It exceeds the time in which a hung daemon is
-	// restarted.
+	// lostTime replaces parkTime if the socket may have died with a node. It exceeds the time in which a hung daemon
+	// is restarted.
 	lostTime = 40 * time.Second
 	// expiryInterval is the time between two checks for expired routes.
 	expiryInterval = 5 * time.Second
