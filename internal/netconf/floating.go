@@ -106,3 +106,20 @@ func DropFloating(addr netip.Addr) error {
 	}
 	return nil
 }
+
+// AddressLinks returns the IPv4 addresses of this machine, and whether the link of each is up and has a carrier.
+func AddressLinks() (map[netip.Addr]bool, error) {
+	links, err := netlink.LinkList()
+	addrs, failed := netlink.AddrList(nil, netlink.FAMILY_V4)
+	if err = errors.Join(err, failed); err != nil {
+		return nil, fmt.Errorf("list the addresses: %w", err)
+	}
+	running, all := map[int]bool{}, map[netip.Addr]bool{}
+	for _, l := range links {
+		running[l.Attrs().Index] = l.Attrs().RawFlags&unix.IFF_RUNNING != 0
+	}
+	for _, a := range addrs {
+		all[prefixOf(a.IPNet).Addr()] = running[a.LinkIndex]
+	}
+	return all, nil
+}
