@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -35,7 +36,7 @@ root, depending on the service. Without a command, it lists the placed services.
 	}
 	cmd.Flags().Bool("json", false, "print all details as JSON")
 	cmd.AddCommand(serviceList(env), servicePlace(env), serviceMove(env), serviceWhy(env), serviceRun(env),
-		serviceRemove(env))
+		serviceRemove(env), serviceUnplace(env))
 	return Manual(cmd, ExitPlain, "ssi-services(1)", "ssi-mounts(1)")
 }
 
@@ -80,13 +81,25 @@ func listServices(cmd *cobra.Command, env *Env) error {
 			fmt.Fprintln(w, "No service has a placement; set one with `ssi service place SERVICE any`.")
 			return
 		}
-		fmt.Fprintln(w, "SERVICE\tPLACE\tON\tADDRESS")
+		failures := map[string]int{}
+		for _, f := range s.Failures {
+			failures[f.Service] += f.Count
+		}
+		endRow := func(count any) {
+			if len(failures) > 0 {
+				fmt.Fprint(w, "\t", count)
+			}
+			fmt.Fprintln(w)
+		}
+		fmt.Fprint(w, "SERVICE\tPLACE\tON\tADDRESS")
+		endRow("FAILURES")
 		for _, name := range slices.Sorted(maps.Keys(s.Units)) {
 			u, label := s.Units[name], name
 			if name == api.ServiceOthers {
 				label = "(all others)"
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", label, u.Place, numbers(s.Held[name]), orDash(u.Address))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s", label, u.Place, numbers(s.Held[name]), orDash(u.Address))
+			endRow(failures[name])
 		}
 	})
 }
@@ -100,8 +113,37 @@ func numbers(nodes []id.Node) string {
 	return orDash(strings.Join(b, ","))
 }
 
+// resolvePlace replaces the name of a node by its number.
+func resolvePlace(ctx context.Context, env *Env, text string) string {
+	if _, err := service.ParsePlace(text); err != nil {
+		if n, err := nodeArg(ctx, env, text); err == nil {
+			return n.String()
+		}
+	}
+	return text
+}
+
+// printFailures prints the recent failures of a service, and why it has moved.
+func printFailures(w io.Writer, s *api.ServiceState, name string) {
+	to, reason := s.Moved[name], "manually"
+	for _, f := range s.Failures {
+		if f.Service != name {
+			continue
+		}
+		fmt.Fprintf(w, "Failures on node %d: %d, the last at %s: %s.\n", f.Node, f.Count,
+			f.Last.Local().Format(time.DateTime), printable(f.Cause))
+		if f.MovedTo == to {
+			reason = fmt.Sprintf("because it failed on node %d", f.Node)
+		}
+	}
+	if to != 0 {
+		fmt.Fprintf(w, "It was moved to node %d %s.\n", to, reason)
+	}
+}
+
 func servicePlace(env *Env) *cobra.Command {
 	var u api.ServiceUnit
+	var check service.Check
 	cmd := &cobra.Command{
 		Use:   "place SERVICE PLACE",
 		Short: "set where a service runs",
@@ -112,15 +154,17 @@ until the service runs there. PLACE is one of:
   init    the leader
   here    the node that has the root on its disk
   every   every node, independently
-  3       node 3 only
+  3       node 3 only; a node's name works too
 A service placed on one node never runs twice: it starts only after it is known to
-have stopped elsewhere. Requires root.`,
+have stopped elsewhere. A service that fails is restarted, and one placed on any
+node moves if that does not help. Requires root.`,
 		Example: `  ssi service place redis-server any
-  ssi service place nginx every
+  ssi service place nginx every --check http://localhost/
   ssi service place postgresql@15-main any --address 10.0.0.50/24 --data /srv/pg`,
 		Args: Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, name := cmd.Context(), service.Name("", args[0])
+			args[1] = resolvePlace(ctx, env, args[1])
 			place, err := service.ParsePlace(args[1])
 			if err != nil {
 				return Usagef("%v", err)
@@ -130,7 +174,7 @@ have stopped elsewhere. Requires root.`,
 				return err
 			}
 			u.Place = args[1]
-			file, err := service.WritePlace("", name, u)
+			file, err := service.WritePlace("", name, u, check)
 			if err != nil {
 				return notThere(cmd, err)
 			}
@@ -154,6 +198,9 @@ have stopped elsewhere. Requires root.`,
 	cmd.Flags().StringVar(&u.Address, "address", "",
 		"`ADDRESS/LENGTH` that moves with the service, such as 10.0.0.50/24")
 	cmd.Flags().StringVar(&u.Data, "data", "", "`DIRECTORY` that must be mounted before the service starts")
+	cmd.Flags().StringVar(&check.Target, "check", "",
+		"health `CHECK`: tcp:[HOST:]PORT, an HTTP URL or a shell command")
+	cmd.Flags().DurationVar(&check.Interval, "check-interval", 0, "`TIME` between checks (default: 10s)")
 	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)", "ssi-services(1)")
 }
@@ -174,6 +221,7 @@ remove it with rm. Reusing a name replaces the earlier service. Requires root.`,
 		Args: Args(1, -1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
+			place = resolvePlace(ctx, env, place)
 			if _, err := service.ParsePlace(place); err != nil {
 				return Usagef("%v", err)
 			}
@@ -252,8 +300,8 @@ func serviceMove(env *Env) *cobra.Command {
 		Use:   "move SERVICE NODE",
 		Short: "move a service to another node",
 		Long: `move stops a service, starts it on another node, and waits until it runs. It stays
-there as long as that node is UP. Its placement must be any or init. Requires
-root.`,
+there as long as that node is UP and it does not keep failing. Its placement must
+be any or init. Requires root.`,
 		Example: `  ssi service move redis-server 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -267,9 +315,15 @@ root.`,
 			if _, err := Call[struct{}](ctx, env, api.MethodServiceMove, order); err != nil {
 				return err
 			}
+			var failed api.ServiceFailure
 			held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool {
-				return slices.Contains(s.Held[name], to)
+				failed = s.FailureOn(name, to)
+				return slices.Contains(s.Held[name], to) || failed.MovedTo != 0
 			})
+			if failed.MovedTo != 0 {
+				return fmt.Errorf("%s failed on node %d and was moved to node %d: %s; see `ssi journal -u %[1]s`",
+					name, to, failed.MovedTo, printable(failed.Cause))
+			}
 			if err != nil {
 				return err
 			}
@@ -306,9 +360,7 @@ func serviceWhy(env *Env) *cobra.Command {
 				if err := startFailure(&s, name); err != nil {
 					fmt.Fprintf(env.Stdout, "%v.\n", err)
 				}
-				if to := s.Moved[name]; to != 0 {
-					fmt.Fprintf(env.Stdout, "It was moved to node %d manually.\n", to)
-				}
+				printFailures(env.Stdout, &s, name)
 				fmt.Fprintf(env.Stdout, "Nodes %s run services.\n", numbers(s.Nodes))
 			case !service.Installed("", name):
 				return errno.New(errno.NotFound, "", 0,

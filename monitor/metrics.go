@@ -187,6 +187,10 @@ func storageMetrics(s series, all Storage) {
 }
 
 func serviceMetrics(s series, all api.ServiceState) {
+	for _, f := range all.Failures {
+		add(s.with("service", f.Service).with("node", f.Node), "service_failures", f.Count,
+			"Failures of the service on the node since the last hour without one.")
+	}
 	for name := range all.Units {
 		s := s.with("service", name)
 		add(s, "service_nodes", len(all.Held[name]), "Nodes on which the service is placed.")

@@ -53,6 +53,8 @@ type Services struct {
 	placed chan struct{}               // holds one value when there are services for extend
 	doubt  chan struct{}               // holds one value when units may have failed, for review
 
+	suspicion chan struct{} // holds one value when monitor should inspect the services
+
 	mu       sync.Mutex
 	serving  bool
 	own      found           // unit files of this node
@@ -64,7 +66,9 @@ type Services struct {
 	differs  []string // where files of this node and of others do not say the same
 	running  int
 
-	rewritten chan struct{} // see Sockets
+	health     map[string]*health // of the placed services that this node holds
+	jobChanges uint64             // counts the starts and ends of jobs
+	rewritten  chan struct{}      // see Sockets
 
 	// Of look alone.
 	files  files
@@ -85,7 +89,7 @@ type files struct {
 func New(c Config) *Services {
 	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
 		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
-		rewritten: make(chan struct{})}
+		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{}}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -168,6 +172,7 @@ func (s *Services) Run(ctx context.Context) {
 	}
 	wg.Go(func() { s.extend(ctx) })
 	wg.Go(func() { s.review(ctx) })
+	wg.Go(func() { s.monitor(ctx) })
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	var generated time.Time
@@ -285,6 +290,9 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	if root.Outside {
 		around.Home = 0
 	}
+	dropOutdatedMoves(&next, state.Units)
+	failures := s.confirmedFailures()
+	restarts := recordFailures(&next, self, failures, around, time.Now())
 	take, leave := Decide(&next, self, around)
 	unread := func(name string) bool { return own.unread(&next, name) }
 	take = slices.DeleteFunc(take, unread)
@@ -302,6 +310,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 			return err
 		}
 	}
+	s.scheduleRestarts(failures, restarts)
 	if own.Own {
 		s.files.units = maps.Clone(own.Units)
 		if err := release(own); err != nil {
@@ -415,6 +424,11 @@ func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 			return false, errno.New(errno.Unavailable, "move", p.Node,
 				"%s is not installed on that node, or its placement there is missing or different", p.Service)
 		}
+		for i, f := range state.Failures {
+			if f.Service == p.Service { // this move replaces the failovers
+				state.Failures[i].MovedTo = 0
+			}
+		}
 		if state.Moved[p.Service] = p.Node; p.Node == 0 {
 			delete(state.Moved, p.Service)
 		}
@@ -445,6 +459,11 @@ func (s *Services) Status() (p api.PartInfo) {
 	wrong := slices.Concat(s.own.Wrong, s.differs)
 	for _, name := range slices.Sorted(maps.Keys(s.failed)) {
 		wrong = append(wrong, s.failed[name].Error())
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.health)) {
+		if trouble := s.health[name].trouble(); trouble != "" && s.failed[name] == nil {
+			wrong = append(wrong, name+": "+trouble)
+		}
 	}
 	for _, name := range s.homeless {
 		wrong = append(wrong, name+" runs nowhere: no node that its placement allows is UP and runs services")

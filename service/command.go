@@ -62,7 +62,7 @@ func MakeUnit(root, name string, c Command, place string) error {
 	if strings.ContainsAny(c.User+c.Dir, "\n") {
 		return errno.New(errno.Invalid, "", 0, "the user and directory must not contain line breaks")
 	}
-	if err := set(&api.ServiceUnit{}, "Place", place); err != nil {
+	if err := set(&api.ServiceUnit{}, &Check{}, "Place", place); err != nil {
 		return errno.New(errno.Invalid, "", 0, "%w", err)
 	}
 	file, link := unitFiles(root, name)

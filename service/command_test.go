@@ -39,7 +39,7 @@ func TestMakeUnit(t *testing.T) {
 	if err := RemoveUnit(root, "ssh"); err == nil {
 		t.Error("a service of a package is removed")
 	}
-	_, err = WritePlace(root, "web", api.ServiceUnit{Place: "3"})
+	_, err = WritePlace(root, "web", api.ServiceUnit{Place: "3"}, Check{})
 	testkit.Must(t, err)
 	testkit.Must(t, RemoveUnit(root, "web"))
 	if _, err := os.Stat(filepath.Join(root, etc, "web.service.d")); err == nil {

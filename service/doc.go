@@ -9,11 +9,15 @@
 // fencing has stopped its services. If the node daemon is dead or frozen, Guard stops them instead. Guard runs in
 // the process that supervises systemd, or in the relay daemon if systemd is the machine's init.
 //
+// Each node monitors the services that it holds (monitor.go). Observations become failures (health.go), which are
+// counted in the registry and cause a restart or a move (recovery.go).
+//
 // # Goroutines and locks
 //
 //	Run          watches the registry, membership and unit files, and waits for the other goroutines
 //	extend       extends the services' lease
 //	review       clears failures that have been resolved
+//	monitor      inspects the services, and has one goroutine per running health check
 //	begin        one per service that is starting or stopping
 //	Services.mu  a leaf lock, but held while accessing files in /run and /sys
 //

@@ -55,7 +55,7 @@ func Installed(root, name string) bool {
 }
 
 // WritePlace says in a drop-in of a unit where it runs; see systemd.unit(5). systemd has to read it: see Reload.
-func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
+func WritePlace(root, name string, u api.ServiceUnit, check Check) (file string, err error) {
 	if name == "" || strings.ContainsAny(name, "/ \n") || !Installed(root, name) {
 		return "", errno.New(errno.NotFound, "", 0,
 			"no service is called %q: `systemctl list-unit-files` lists them", name)
@@ -64,11 +64,15 @@ func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
 		return "", errno.New(errno.Invalid, "", 0, "%s must run on every node", name)
 	}
 	text := "# Written by `ssi service place`.\n[" + section + "]\n"
-	for _, o := range [][2]string{{"Place", u.Place}, {"Address", u.Address}, {"Data", u.Data}} {
+	options := [][2]string{{"Place", u.Place}, {"Address", u.Address}, {"Data", u.Data}, {"Check", check.Target}}
+	if check.Interval != 0 {
+		options = append(options, [2]string{"CheckInterval", check.Interval.String()})
+	}
+	for _, o := range options {
 		if o[1] == "" {
 			continue
 		}
-		if err := set(&api.ServiceUnit{}, o[0], o[1]); err != nil {
+		if err := set(&api.ServiceUnit{}, &Check{}, o[0], o[1]); err != nil {
 			return "", errno.New(errno.Invalid, "", 0, "%w", err)
 		}
 		text += fmt.Sprintf("%s=%s\n", o[0], o[1])
@@ -79,6 +83,25 @@ func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
 	}
 	file = filepath.Join(dir, dropIn)
 	return file, whole.Write(file, 0o644, []byte(text))
+}
+
+// RemovePlace removes the file of WritePlace, unless another file also places the service. systemd has to reload.
+func RemovePlace(root, name string) error {
+	own := filepath.Join(root, unitDirs()[0], name+".service.d", dropIn)
+	for _, file := range filesOf(root, name+".service") {
+		text, _ := whole.Read(file, maxFile) // the generator ignores an unreadable file too
+		if strings.HasPrefix(string(text), made) {
+			return errno.New(errno.Invalid, "", 0, "%s needs a placement; remove it with `ssi service rm`", name)
+		} else if file != own && strings.Contains(string(text), "["+section+"]") {
+			return errno.New(errno.Invalid, "", 0,
+				"%s places %s; remove its [%s] section and run `systemctl daemon-reload`", file, name, section)
+		}
+	}
+	if _, err := os.Lstat(own); err != nil || strings.Contains(name, "/") {
+		return errno.New(errno.NotFound, "", 0, "%q has no placement; `ssi service` lists the placed services", name)
+	}
+	defer func() { _ = os.Remove(filepath.Dir(own)) }() // if there is nothing else
+	return os.Remove(own)
 }
 
 // OnEveryNode reports whether a service that has no place runs on every node for itself.

@@ -35,6 +35,8 @@ const (
 
 func flag(name string) string { return filepath.Join(flagDir, name) }
 
+func isFlagged(name string) bool { return unix.Access(flag(name), unix.F_OK) == nil }
+
 // flagged is the services that may run on this node.
 func flagged() (names []string) {
 	entries, _ := os.ReadDir(flagDir) // none: no services run here

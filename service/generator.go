@@ -47,9 +47,10 @@ func kinds() []string { return []string{".service", ".socket", ".timer", ".path"
 
 // found is what the generator tells the node daemon.
 type found struct {
-	Stamp string                     `json:"stamp"` // of all unit files
-	Own   bool                       `json:"own"`   // no other node has them
-	Units map[string]api.ServiceUnit `json:"units"`
+	Stamp  string                     `json:"stamp"` // of all unit files
+	Own    bool                       `json:"own"`   // no other node has them
+	Units  map[string]api.ServiceUnit `json:"units"`
+	Checks map[string]Check           `json:"checks"`
 	// the ports of the socket unit of each of these
 	Sockets map[string][]api.PortRange `json:"sockets"`
 	// units that do not run where only what belongs on every node does
@@ -77,6 +78,7 @@ func Generate(root, to string, far, own bool) error {
 	}
 	f.Own = own
 	for name, u := range f.Units {
+		err = errors.Join(err, generateMonitorUnits(to, name, f.Checks[name]))
 		if u.Place == PlaceEvery { // also on a node that has lost the others
 			if strings.Contains(name, "@") { // in the place of the condition of its template
 				for _, kind := range kinds() {
@@ -124,7 +126,8 @@ func writeDropIn(to, unit, text string) error {
 
 // read looks at all unit files. Of two with the same name the first counts, as in systemd.unit(5).
 func read(root string, far bool) (found, error) {
-	f := found{Units: map[string]api.ServiceUnit{}, Sockets: map[string][]api.PortRange{}, Alias: map[string]string{}}
+	f := found{Units: map[string]api.ServiceUnit{}, Sockets: map[string][]api.PortRange{}, Alias: map[string]string{},
+		Checks: map[string]Check{}}
 	stamp, seen, options := sha256.New(), map[string]bool{}, map[string][]string{}
 	for _, dir := range unitDirs() {
 		if _, err := os.Readlink(root + "/lib"); err == nil && strings.HasPrefix(dir, "/lib/") { // to /usr/lib
@@ -268,7 +271,7 @@ func aliasOf(file string) string {
 
 // place notes what files say about the place of a unit: the last one counts.
 func (f *found) place(owner string, files []string) {
-	name, u := strings.TrimSuffix(owner, path.Ext(owner)), api.ServiceUnit{}
+	name, u, check := strings.TrimSuffix(owner, path.Ext(owner)), api.ServiceUnit{}, Check{}
 	wrong := func(format string, args ...any) {
 		f.Wrong = append(f.Wrong, fmt.Sprintf(format, args...))
 	}
@@ -290,7 +293,7 @@ func (f *found) place(owner string, files []string) {
 			if o.Section != section {
 				continue
 			}
-			if err := set(&u, o.Name, o.Value); err != nil {
+			if err := set(&u, &check, o.Name, o.Value); err != nil {
 				wrong("%s: %v", file, err)
 				continue
 			}
@@ -313,12 +316,17 @@ func (f *found) place(owner string, files []string) {
 	case len(f.Units) >= maxUnits:
 		wrong("%s: at most %d services can have a placement", u.From, maxUnits)
 	default:
-		f.Units[name] = u
+		if f.Units[name] = u; check.Target != "" {
+			f.Checks[name] = check
+		}
 	}
 }
 
 // set takes one line of our section.
-func set(u *api.ServiceUnit, name, value string) error {
+func set(u *api.ServiceUnit, check *Check, name, value string) error {
+	if known, err := check.set(name, value); known {
+		return err
+	}
 	switch name {
 	case "Place":
 		if _, err := ParsePlace(value); err != nil {
@@ -336,7 +344,8 @@ func set(u *api.ServiceUnit, name, value string) error {
 		}
 		u.Data = value
 	default:
-		return fmt.Errorf("unknown key %s= in [%s]; use Place=, Address= or Data=", name, section)
+		return fmt.Errorf("unknown key %s= in [%s]; use Place=, Address=, Data=, Check= or CheckInterval=",
+			name, section)
 	}
 	return nil
 }

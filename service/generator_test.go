@@ -36,14 +36,14 @@ func generate(t *testing.T, far bool, files map[string]string) (f found, conditi
 	for i, w := range f.Wrong {
 		f.Wrong[i] = strings.ReplaceAll(w, root, "")
 	}
-	entries, err := os.ReadDir(to)
+	written, err := filepath.Glob(to + "/*/50-ssi-place.conf")
 	testkit.Must(t, err)
 	conditions = map[string]string{}
-	for _, e := range entries {
-		b, err := os.ReadFile(filepath.Join(to, e.Name(), "50-ssi-place.conf"))
+	for _, file := range written {
+		b, err := os.ReadFile(file)
 		testkit.Must(t, err)
 		_, text, _ := strings.Cut(string(b), "[Unit]\n")
-		conditions[strings.TrimSuffix(e.Name(), ".d")] = text
+		conditions[strings.TrimSuffix(filepath.Base(filepath.Dir(file)), ".d")] = text
 	}
 	return f, conditions
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -12,6 +13,14 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/netconf"
 	"ssi/internal/retry"
+)
+
+// The operations of jobs, as messages name them.
+const (
+	opStart   = "start"
+	opStop    = "stop"
+	opRestart = "restart"
+	opAddress = "restore the address of"
 )
 
 // job is something that is being done to a service.
@@ -27,19 +36,20 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 	}
 	self, here := s.Cluster.Self(), flagged()
 	s.running = 0
+	s.selectMonitored(state, leave)
 	for name, held := range state.Held {
 		if !slices.Contains(held, self) {
 			continue
 		}
 		s.running++
 		j, busy := s.jobs[name]
-		address := s.own.Units[name].Address
+		own, address := s.own, s.own.Units[name].Address
 		switch gives := slices.Contains(leave, name); {
 		case busy && !j.stops && (gives || addressOf(name) != address):
 			j.cancel() // it need not get ready any more
 		case busy:
 		case gives:
-			s.begin(ctx, wg, name, true)
+			s.begin(ctx, wg, name, opStop, func(ctx context.Context) error { return stopHere(ctx, name, own) })
 		case s.own.unread(state, name):
 		case !slices.Contains(here, name) && len(held) > copiesOf(state.Units[name]):
 			// others that have it from before end first
@@ -49,7 +59,9 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 				s.failed[name] = err
 				continue
 			}
-			s.begin(ctx, wg, name, false)
+			s.begin(ctx, wg, name, opStart, func(ctx context.Context) error { return s.startHere(ctx, name, own) })
+		default:
+			s.repair(ctx, wg, name, address)
 		}
 	}
 	if s.running > 0 {
@@ -64,27 +76,53 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 	}
 }
 
-// begin starts or stops a service beside everything else. The caller holds s.mu.
-func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, stops bool) {
-	own := s.own
-	ctx, cancel := context.WithCancel(ctx)
-	s.jobs[name] = job{stops: stops, cancel: cancel}
-	delete(s.failed, name)
-	what := "start"
-	if stops {
-		what = "stop"
+// selectMonitored updates s.health to the placed services that stay on this node. The caller holds s.mu.
+func (s *Services) selectMonitored(state *api.ServiceState, leave []string) {
+	stays := func(name string) bool {
+		return slices.Contains(state.Held[name], s.Cluster.Self()) && !slices.Contains(leave, name)
 	}
-	s.Log.Info("service job", "op", what, "service", name)
+	maps.DeleteFunc(s.health, func(name string, _ *health) bool { return !stays(name) })
+	for name := range s.own.Units {
+		if s.health[name] == nil && stays(name) {
+			s.health[name] = &health{}
+			signal(s.suspicion)
+		}
+	}
+}
+
+// repair begins the job that an unhealthy service needs now, if any. The caller holds s.mu.
+func (s *Services) repair(ctx context.Context, wg *sync.WaitGroup, name, address string) {
+	switch h := s.health[name]; {
+	case h == nil:
+	case h.addressLost:
+		h.addressLost = false
+		s.begin(ctx, wg, name, opAddress, func(ctx context.Context) error {
+			return s.takeAddress(ctx, name, opAddress, address)
+		})
+	case h.restartDue(time.Now()):
+		failedRun := h.failedRun
+		h.restartAt = time.Time{}
+		s.begin(ctx, wg, name, opRestart, func(ctx context.Context) error { return restart(ctx, name, failedRun) })
+	}
+}
+
+// begin runs a job in the background. The caller holds s.mu.
+func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name, what string, run func(context.Context) error) {
+	ctx, cancel := context.WithCancel(ctx)
+	stops := what == opStop
+	s.jobs[name] = job{stops: stops, cancel: cancel}
+	s.jobChanges++
+	if s.Log.Info("service job", "op", what, "service", name); what == opRestart {
+		what = opStart // a failed start stays visible until it is repaired
+	} else {
+		delete(s.failed, name)
+	}
 	wg.Go(func() {
 		defer cancel()
-		var err error
-		if stops {
-			err = stopHere(ctx, name, own)
-		} else {
-			err = s.startHere(ctx, name, own)
-		}
+		err := run(ctx)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+		s.jobChanges++
 		delete(s.jobs, name)
 		delete(s.failed, name)
 		var still stillRuns
@@ -94,7 +132,11 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 		if err != nil && ctx.Err() == nil {
 			s.failed[name] = fmt.Errorf("%s %s: %w", what, name, err)
 			s.Log.Warn("service job failed", "op", what, "service", name, "err", err)
+			if what == opStart {
+				s.suspect(name, failure{cause: "start " + err.Error(), fatal: true, restart: true}, false)
+			}
 		}
+		signal(s.suspicion)
 		signal(s.wake)
 		signal(s.doubt)
 	})
@@ -102,31 +144,44 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 
 // startHere starts a service, with its address as soon as no other machine uses that.
 func (s *Services) startHere(ctx context.Context, name string, own found) error {
-	if text := own.Units[name].Address; text != "" {
-		p, err := parseAddress(text)
-		if err != nil {
-			return err
-		}
-		for range retry.Until(ctx, time.Second, lastTry) {
-			if err = netconf.TakeFloating(ctx, p); err == nil {
-				break
-			}
-			s.mu.Lock()
-			s.failed[name] = fmt.Errorf("start %s: %w", name, err)
-			s.mu.Unlock()
-			signal(s.wake)
-		}
-		if err != nil {
-			return err
-		}
-		s.mu.Lock()
-		fenced := !s.serving
-		s.mu.Unlock()
-		if fenced { // meanwhile: another node may have the address now
-			return errors.Join(context.Canceled, netconf.DropFloating(p.Addr()))
-		}
+	if err := s.takeAddress(ctx, name, opStart, own.Units[name].Address); err != nil {
+		return err
 	}
 	return start(ctx, name, own)
+}
+
+// takeAddress gives this node the address of a service, if it has one. It tries until ctx ends.
+func (s *Services) takeAddress(ctx context.Context, name, what, address string) error {
+	if address == "" {
+		return nil
+	}
+	p, err := parseAddress(address)
+	if err != nil {
+		return err
+	}
+	due := time.Now().Add(linkGrace)
+	for range retry.Until(ctx, time.Second, lastTry) {
+		if err = netconf.TakeFloating(ctx, p); err == nil {
+			break
+		}
+		s.mu.Lock()
+		if s.failed[name] = fmt.Errorf("%s %s: %w", what, name, err); time.Now().After(due) && ctx.Err() == nil {
+			due = time.Now().Add(linkRetry)
+			s.suspect(name, failure{cause: err.Error(), fatal: true}, what == opStart)
+		}
+		s.mu.Unlock()
+		signal(s.wake)
+	}
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	fenced := !s.serving || !isFlagged(name)
+	s.mu.Unlock()
+	if fenced { // meanwhile: another node may have the address now
+		return errors.Join(context.Canceled, netconf.DropFloating(p.Addr()))
+	}
+	return nil
 }
 
 // stillRuns is the error of a service that does not end.

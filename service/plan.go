@@ -42,12 +42,7 @@ func Wanted(s *api.ServiceState, name string, a Around) []id.Node {
 	if moved := s.Moved[name]; slices.Contains(able, moved) {
 		first = moved
 	}
-	load := map[id.Node]int{}
-	for _, nodes := range s.Held {
-		for _, n := range nodes {
-			load[n]++
-		}
-	}
+	load := loadOf(s)
 	// Who has it keeps it, the first one before all; then come those that have the least.
 	rank := func(n id.Node) int {
 		held := slices.Index(s.Held[name], n)
@@ -61,6 +56,17 @@ func Wanted(s *api.ServiceState, name string, a Around) []id.Node {
 	}
 	slices.SortStableFunc(able, func(x, y id.Node) int { return cmp.Compare(rank(x), rank(y)) })
 	return able[:min(copies, len(able))]
+}
+
+// loadOf returns the number of services that each node holds.
+func loadOf(s *api.ServiceState) map[id.Node]int {
+	load := map[id.Node]int{}
+	for _, nodes := range s.Held {
+		for _, n := range nodes {
+			load[n]++
+		}
+	}
+	return load
 }
 
 // Decide is what a node does about its services: which it takes, for there is room, and which it gives up.
@@ -135,4 +141,12 @@ func forget(s *api.ServiceState, n id.Node) {
 	for name := range s.Held {
 		hold(s, name, n, false)
 	}
+}
+
+// dropOutdatedMoves forgets the moves of the services whose placement differs from before.
+func dropOutdatedMoves(s *api.ServiceState, before map[string]api.ServiceUnit) {
+	maps.DeleteFunc(s.Moved, func(name string, _ id.Node) bool {
+		old, known := before[name]
+		return known && old.Place != s.Units[name].Place
+	})
 }

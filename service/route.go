@@ -68,6 +68,9 @@ func NodeOf(unit string) id.Node {
 	return loadRoutes().node(unit)
 }
 
+// Routed reports whether this node forwards the requests for a service because of its placement.
+func Routed(name string) bool { return loadRoutes().Service[name] != 0 }
+
 // none reports whether all runs here.
 func (r routes) none() bool { return r.Home == 0 && len(r.Service) == 0 }
 

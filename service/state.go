@@ -79,6 +79,7 @@ func (s *Services) update(ctx context.Context, change func(*api.ServiceState) (b
 func clone(s api.ServiceState) api.ServiceState {
 	s.Nodes, s.Units, s.Held, s.Moved = slices.Clone(s.Nodes), maps.Clone(s.Units), maps.Clone(s.Held),
 		maps.Clone(s.Moved)
+	s.Failures = slices.Clone(s.Failures)
 	if s.Units == nil {
 		s.Units = map[string]api.ServiceUnit{}
 	}
@@ -100,5 +101,6 @@ func clone(s api.ServiceState) api.ServiceState {
 func same(a, b api.ServiceState) bool {
 	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) &&
 		maps.Equal(a.Moved, b.Moved) && maps.EqualFunc(a.Held, b.Held, slices.Equal) &&
-		maps.EqualFunc(a.Own, b.Own, maps.Equal) && maps.EqualFunc(a.Started, b.Started, maps.Equal)
+		maps.EqualFunc(a.Own, b.Own, maps.Equal) && maps.EqualFunc(a.Started, b.Started, maps.Equal) &&
+		slices.Equal(a.Failures, b.Failures)
 }

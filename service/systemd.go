@@ -103,6 +103,9 @@ func start(ctx context.Context, name string, own found) error {
 		}
 		return each(ctx, wanted(units, by, runs), func(unit string, done chan<- string) error {
 			_, err := c.StartUnitContext(ctx, unit, "replace", done)
+			if err != nil && unit == name+".service" { // systemd has rejected the start of its dependencies too
+				_, _ = c.StartUnitContext(ctx, watchUnit(name), "fail", nil) // fails in a shutdown
+			}
 			return err
 		})
 	})
@@ -146,7 +149,8 @@ func stop(ctx context.Context, name string, own found) error {
 		}
 		var running []string
 		for _, u := range all {
-			if own.has(name, u.Name) && (u.JobId != 0 || u.ActiveState != "inactive" && u.ActiveState != "failed") {
+			if (own.has(name, u.Name) || u.Name == watchUnit(name)) &&
+				(u.JobId != 0 || u.ActiveState != "inactive" && u.ActiveState != "failed") {
 				running = append(running, u.Name)
 			}
 		}

@@ -1,6 +1,10 @@
 package api
 
-import "ssi/internal/id"
+import (
+	"time"
+
+	"ssi/internal/id"
+)
 
 // KeyServices is the key of the registry that has ServiceState, as JSON.
 const KeyServices = "/sys/services"
@@ -31,6 +35,28 @@ type ServiceState struct {
 	// Own is what the unit files of nodes say that have a root of their own: each can run what it agrees with Units
 	// about.
 	Own map[id.Node]map[string]ServiceUnit `json:"own,omitempty"`
+	// Failures has one record for each service and node with a recent failure, oldest first.
+	Failures []ServiceFailure `json:"failures,omitempty"`
+}
+
+// ServiceFailure describes the recent failures of a service on one node.
+type ServiceFailure struct {
+	Service string    `json:"service"`
+	Node    id.Node   `json:"node"`
+	Count   int       `json:"count"`
+	Last    time.Time `json:"last"`
+	Cause   string    `json:"cause"`              // of the last failure
+	MovedTo id.Node   `json:"moved_to,omitempty"` // where the last failure made the service move
+}
+
+// FailureOn returns the record of a service on a node, or the zero value.
+func (s *ServiceState) FailureOn(service string, n id.Node) ServiceFailure {
+	for _, f := range s.Failures {
+		if f.Service == service && f.Node == n {
+			return f
+		}
+	}
+	return ServiceFailure{}
 }
 
 // ServiceMoveParams says where a service is to run.
