@@ -96,6 +96,8 @@ type op struct {
 	args [6]uint64
 	ret  *int64
 	must uint64 // 1: an error ends the deputy
+
+	repeat uint64 // after a positive result, this many steps, ending with this one, are made again
 }
 
 // cloneArgs is struct clone_args, see clone3(2), without its last field.

@@ -53,11 +53,18 @@ child:
 	MOVQ	56(R12), R14
 	MOVQ	AX, 0(R14)
 	TESTQ	AX, AX
-	JPL	next
+	JEQ	next
+	JMI	failed
+	MOVQ	72(R12), AX
+	ADDQ	AX, R13
+	IMULQ	$80, AX
+	SUBQ	AX, R12
+	JMP	next
+failed:
 	CMPQ	64(R12), $0
 	JNE	end
 next:
-	ADDQ	$72, R12
+	ADDQ	$80, R12
 	DECQ	R13
 	JMP	child
 

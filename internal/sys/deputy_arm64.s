@@ -50,11 +50,19 @@ child:
 	SVC
 	MOVD	56(R19), R21
 	MOVD	R0, 0(R21)
-	TBZ	$63, R0, next
+	CBZ	R0, next
+	TBNZ	$63, R0, failed
+	MOVD	72(R19), R21
+	ADD	R21, R20
+	MOVD	$80, R0
+	MUL	R0, R21
+	SUB	R21, R19
+	B	next
+failed:
 	MOVD	64(R19), R21
 	CBNZ	R21, end
 next:
-	ADD	$72, R19
+	ADD	$80, R19
 	SUB	$1, R20
 	B	child
 

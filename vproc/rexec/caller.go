@@ -110,7 +110,7 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 	in, err := stdio.NewSender(stdio.SenderConfig{
 		Reader: c.opts.Stdin, File: c.stdin, Term: c.term, Credit: c.credit, Journal: c.saved,
 		Wanted: c.wanted, Closing: c.done, Write: c.sendInput, Abandoned: c.abandoned.Load,
-		Foreground: c.self.foreground, AsUser: c.self.asUser, Record: c.self.record,
+		Foreground: c.self.foreground, AsUser: c.self.asUser, Record: c.self.record, Fail: c.failInput,
 	})
 	if err != nil {
 		_ = c.conn.Close()
@@ -136,7 +136,7 @@ func (c *caller) run(ctx context.Context) (ExitStatus, error) {
 	}
 	paused := c.restoreMigration(saved)
 	if c.tty != nil {
-		g.Go(func() { c.tty.Watch(c.done) })
+		g.Go(func() { c.failInput(c.tty.Watch(c.done)) })
 	}
 	g.Go(in.Run)
 	g.Go(func() { c.self.asUser(c.receive) })
@@ -208,6 +208,9 @@ func (c *caller) loop(ctx context.Context, signals <-chan caughtSignal) (ExitSta
 					return result.status, nil
 				}
 			case e.kind == protocol.KindError:
+				if errors.Is(e.err, persist.ErrUnknown) {
+					c.hosted.killCommand() // before its streams and inherited locks are closed
+				}
 				return e.status, e.err
 			}
 		case caught, more := <-signals:
@@ -353,7 +356,7 @@ func (c *caller) receive() {
 			c.post(e)
 			return
 		} else if c.saved != nil && !recorded {
-			c.recordFrame(k, data)
+			c.recordFrame(k)
 		}
 		switch {
 		case k == protocol.KindClosed && len(data) == 1:
@@ -456,6 +459,14 @@ func writeFailure(err error) event {
 		e.status, e.err = ExitStatus{Signal: unix.SIGPIPE}, nil
 	}
 	return e
+}
+
+// failInput ends the caller after a failed read, unless err is nil.
+func (c *caller) failInput(err error) {
+	if err != nil {
+		c.post(event{kind: protocol.KindError, status: ExitStatus{Code: 255},
+			err: protocol.Failf(errno.Other, 0, "read: %w", err)})
+	}
 }
 
 // connectionError explains a connection that ended before the command.

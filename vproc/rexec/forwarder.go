@@ -2,13 +2,17 @@ package rexec
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"ssi/internal/api"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -23,7 +27,15 @@ type outputForwarder struct {
 
 // linger passes the outputs to an output forwarder.
 func (h *hostedCaller) linger(outputs byte) bool {
-	return h.startForwarder(outputs, false, h.exportLink(h.link().(resumableLink)))
+	<-h.host.journals.recovered
+	link := h.link().(resumableLink)
+	// A recovered caller may still be connecting, which would take the link back from the forwarder.
+	for range retry.Until(h.host.ctx, time.Millisecond, killPoll) {
+		if _, lost := link.Lost(); !lost {
+			break
+		}
+	}
+	return h.startForwarder(outputs, false, h.exportLink(link))
 }
 
 // forwardOldLink passes the link to an output forwarder after the command has migrated.
@@ -49,7 +61,13 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 	if err == nil {
 		opening, stop := context.WithTimeout(h.host.ctx, startTimeout)
 		defer stop()
-		err = h.host.forwarders.start(opening, j, func(pass func()) { h.host.tasks.Go(pass) })
+		err = h.host.forwarders.start(opening, j, func(pass func()) {
+			h.host.tasks.Go(func() {
+				if moved || h.state.AwaitFinish(h.host.ctx) { // see resumeForwarders
+					pass()
+				}
+			})
+		})
 	}
 	if err != nil {
 		h.host.log.Warn("cannot forward the output of a command's descendants",
@@ -145,6 +163,9 @@ func (f *outputForwarder) forward(k protocol.Kind, data []byte) error {
 		return nil
 	}
 	_, err := interruptible{f.files[stream], f.set.closing, f.state}.Write(data)
+	if errors.Is(err, persist.ErrUnknown) {
+		f.set.log.Warn("cannot write the output of a command's descendants", "op", "rexec", "pid", f.PID, "err", err)
+	}
 	return err
 }
 

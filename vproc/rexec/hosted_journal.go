@@ -27,11 +27,8 @@ func (c *caller) restoreProgress(p protocol.Progress) {
 }
 
 // recordFrame records that receive has handled a frame.
-func (c *caller) recordFrame(k protocol.Kind, data []byte) {
+func (c *caller) recordFrame(k protocol.Kind) {
 	c.saved.Handled(func(p *protocol.Progress) {
-		if k == protocol.KindClosed && len(data) == 1 { // the next rexecd cannot tell whether a forwarder has started
-			p.Busy++
-		}
 		p.Node, p.Token, p.Opened = c.opts.Node, [protocol.TokenSize]byte(c.request.Token), c.opened.Load()
 		p.Migrating = false
 		p.Placed, p.Wanted = p.Placed || k == protocol.KindPlaced, p.Wanted || k == protocol.KindWanted
@@ -60,6 +57,7 @@ type journal struct {
 // journalStore creates journals, and keeps their descriptors where a restarted rexecd finds them.
 type journalStore struct {
 	store, states *keeper.Shelf // set by recoverCallers
+	recovered     chan struct{} // closed when that returns
 	calls         sync.RWMutex  // see persist.CallerConfig
 }
 
@@ -141,6 +139,7 @@ func (js *journalStore) keep(j *journal, p protocol.Progress, state []*os.File) 
 func (j *journal) closeStreams(streams ...int) {
 	for _, stream := range streams {
 		if null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0); err == nil {
+			j.state.Release(j.files[stream])
 			_, j.files[stream] = j.files[stream].Close(), null
 		}
 	}

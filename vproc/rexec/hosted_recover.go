@@ -29,8 +29,10 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 	if js.states, err = keeper.NewShelf(); err != nil {
 		return err
 	}
-	recovered := make(chan struct{})
-	defer close(recovered)
+	js.recovered = make(chan struct{})
+	defer close(js.recovered)
+	found := recoveredLinks{unfinished: map[[protocol.TokenSize]byte]bool{}}
+	defer ch.resumeForwarders(&found)
 	states := map[uint64][]*os.File{} // by the inode of journal.memfd
 	err = errors.Join(
 		keep.EachSet(callerStatesName, func(set []*os.File) {
@@ -39,7 +41,7 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 		}),
 		keep.Replace(callersName, js.store, func(set []*os.File) {
 			key := inodeOf(set[0])
-			ch.recoverJournal(set, states[key], recovered)
+			ch.recoverJournal(set, states[key], &found)
 			delete(states, key)
 		}),
 		keep.PutShelf(callerStatesName, js.states))
@@ -53,15 +55,32 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 	return nil
 }
 
+// recoveredLinks is what recoverJournal leaves for resumeForwarders.
+type recoveredLinks struct {
+	forwarders []*journal
+	unfinished map[[protocol.TokenSize]byte]bool // the tokens of the callers that had not finished
+}
+
+// resumeForwarders runs after all callers are recovered, because forwarders pass child events to them. The forwarder
+// of a command that has exited does nothing until the caller has finished. Before that, the caller starts a new one.
+func (ch *callerHost) resumeForwarders(found *recoveredLinks) {
+	for _, j := range found.forwarders {
+		if !j.Migrated && found.unfinished[j.state.Progress().Token] {
+			j.drop()
+		} else {
+			ch.tasks.Go(func() { ch.forwarders.resume(j) })
+		}
+	}
+}
+
 // inodeOf returns the inode number of a memory file or pidfd, for which fstat(2) cannot fail.
 func inodeOf(f *os.File) (inode uint64) {
 	_ = sys.Control(f, func(fd int) (err error) { inode, err = sys.Inode(fd); return err })
 	return inode
 }
 
-// recoverJournal resumes the caller or output forwarder in a journal, if it is still needed. state may be nil. A
-// forwarder waits until all callers are recovered, because it passes child events to them.
-func (ch *callerHost) recoverJournal(files, state []*os.File, recovered <-chan struct{}) {
+// recoverJournal resumes the caller in a journal, if it is still needed. state may be nil.
+func (ch *callerHost) recoverJournal(files, state []*os.File, found *recoveredLinks) {
 	var p protocol.Progress
 	j, size := &journal{}, binary.Size(p)
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
@@ -85,11 +104,10 @@ func (ch *callerHost) recoverJournal(files, state []*os.File, recovered <-chan s
 		}
 		stdio.CloseAll(files...)
 	case j.Forwarder:
-		ch.tasks.Go(func() {
-			<-recovered
-			ch.forwarders.resume(j)
-		})
+		found.forwarders = append(found.forwarders, j)
 	default:
+		_, finished := j.state.Finished()
+		found.unfinished[j.state.Progress().Token] = !finished
 		ch.start(j, nil, nil)
 	}
 }

@@ -37,6 +37,7 @@ type relay struct {
 	locks *lockWatch // nil if the caller has no locks
 
 	forwarder bool        // the caller is an output forwarder
+	peer      int         // its PID
 	answer    *time.Timer // closes a pooled stream that does not reply; nil for a new stream
 
 	// reconnecting is set until the command has answered a caller that reconnects. If the caller closes meanwhile, it
@@ -77,7 +78,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 		in.Node = s.c.Node
 	}
 	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Forwarder,
-		failState: newFailState()}
+		peer: int(call.Peer.PID), failState: newFailState()}
 	r.reconnecting.Store(true)
 	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
@@ -312,8 +313,8 @@ func (r *relay) copyToCommand(local net.Conn) {
 	case r.reconnecting.Load() && !r.waker.exitsWithin(protocol.GraceTimeout):
 		_ = r.remote.Close()
 		return
-	case r.forwarder && !r.closed.Load() && r.waker.exitsWithin(protocol.GraceTimeout): // the next rexecd takes over
-		_ = r.remote.Close()
+	case r.forwarder && (!r.closed.Load() || proc.Program(r.peer) == "") && r.waker.exitsWithin(protocol.GraceTimeout):
+		_ = r.remote.Close() // the next rexecd takes over, and needs the frames that this one has not read
 		return
 	case r.identity.PID == 0:
 	case r.waker.exitsWithin(protocol.GraceTimeout):

@@ -3,6 +3,7 @@ package persist
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -19,7 +20,7 @@ import (
 )
 
 const (
-	callerVersion = 2
+	callerVersion = 3
 	// callerFiles is the number of files of a Caller that has its two staging pipes.
 	callerFiles = 5
 )
@@ -29,7 +30,8 @@ const (
 	signalsAt       = 2 << 10
 	frameAt         = signalsAt + 32*MaxSignals
 	readAt          = frameAt + protocol.HeadSize + protocol.MaxData
-	callerBacklogAt = readAt + protocol.MaxData
+	typedAt         = readAt + protocol.MaxData
+	callerBacklogAt = typedAt + MaxTyped
 	returnedAt      = callerBacklogAt + resume.Window
 	returnedSize    = inputSize + protocol.MaxData // including the frame headers
 	requestAt       = returnedAt + returnedSize
@@ -40,6 +42,8 @@ type callerHeader struct {
 	current atomic.Uint32 // index in states; a change is prepared in the other one
 	states  [2]callerState
 	readEnd int64 // the end of the last read in the memory file, which splice(2) advances
+
+	receipts [directions]sys.Receipt // of the transfers byWorker
 }
 
 // callerState has no pointers, because it is in shared memory.
@@ -47,11 +51,13 @@ type callerState struct {
 	protocol.Progress
 	backlogFrom uint64 // an older release sent the bytes before this offset
 
-	frameSize int         // of the frame that is being handled, or 0
-	written   int         // bytes of its data that have been written
-	unsent    int         // bytes of input that were read but not sent
-	unsentEOF bool        // the same for the end of the input
-	transfers [2]transfer // by direction
+	frameSize int  // of the frame that is being handled, or 0
+	written   int  // bytes of its data that have been written
+	unsent    int  // bytes of input that were read but not sent
+	unsentEOF bool // the same for the end of the input
+	typed     int  // like unsent, for the controlling terminal
+	typedEOF  bool
+	transfers [directions]transfer
 	migration migrationState
 
 	signalsAdded, signalsHandled uint64
@@ -67,7 +73,8 @@ func (s *callerState) summary() protocol.Progress {
 	p := s.Progress
 	p.Migrating = p.Migrating || s.migration.paused || s.migration.returning || s.migration.returned > 0
 	p.Received -= min(p.Received, uint64(s.frameSize))
-	if s.frameSize+s.unsent+s.resultSize > 0 || s.unsentEOF || s.transfers[reading].method != idle || s.finished {
+	if s.frameSize+s.unsent+s.typed+s.resultSize > 0 || s.unsentEOF || s.typedEOF || s.finished ||
+		s.transfers[reading].method != idle || s.transfers[typing].method != idle {
 		p.Busy++
 	}
 	return p
@@ -84,12 +91,16 @@ type CallerConfig struct {
 }
 
 // Caller is the persistent state of a caller that rexecd hosts, including the data that it has not forwarded yet.
-// One goroutine may handle frames while another reads input. After Close, changes are ignored and transfers fail.
+// One goroutine may handle frames while a second reads input and a third the terminal. After Close, changes are
+// ignored and transfers fail.
 type Caller struct {
 	config CallerConfig
 	memory int // the descriptor of files[0]
 	mem    []byte
 	head   *callerHeader
+
+	workers  workerSet
+	finished chan struct{} // closed by Finish
 
 	mu      sync.Mutex
 	users   int // the owner until Close, and each running transfer; the last one unmaps mem
@@ -105,7 +116,7 @@ func CreateCaller(config CallerConfig, p protocol.Progress, request []byte) (*Ca
 	if err != nil {
 		return nil, fmt.Errorf("create the journal: %w", err)
 	}
-	c := &Caller{config: config, files: []*os.File{f}, users: 1}
+	c := &Caller{config: config, files: []*os.File{f}, users: 1, finished: make(chan struct{})}
 	_, err = f.WriteAt(request, requestAt)
 	if err = cmp.Or(err, f.Truncate(int64(requestAt+len(request))), c.mapMemory()); err == nil {
 		c.head.version, c.head.states[0] = callerVersion, callerState{Progress: p, backlogFrom: p.Sent}
@@ -121,7 +132,7 @@ func CreateCaller(config CallerConfig, p protocol.Progress, request []byte) (*Ca
 // OpenCaller returns the Caller in a set of stored files, and stores them again. It takes ownership of them. It fails
 // if published, the last summary, shows that an older release has run the caller meanwhile.
 func OpenCaller(config CallerConfig, files []*os.File, published protocol.Progress) (*Caller, []byte, error) {
-	c := &Caller{config: config, files: files, users: 1}
+	c := &Caller{config: config, files: files, users: 1, finished: make(chan struct{})}
 	request, err := io.ReadAll(io.NewSectionReader(files[0], requestAt, math.MaxInt32))
 	switch err = cmp.Or(err, c.mapMemory()); {
 	case err != nil:
@@ -156,6 +167,7 @@ func (c *Caller) Close() {
 	if stream != nil {
 		_ = stream.Close()
 	}
+	c.stopWorkers()
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
@@ -234,6 +246,8 @@ func (c *Caller) Sent(frame []byte) {
 		s.migration.noteSent(frame)
 		if protocol.Kind(frame[0]) == protocol.KindInfo {
 			s.signalsHandled = min(s.signalsHandled+1, s.signalsAdded)
+		} else if protocol.Kind(frame[0]) == protocol.KindTTYInput {
+			s.typed, s.typedEOF = 0, false
 		}
 		if s.Sent += uint64(len(frame)); c.sending != nil {
 			c.sending(s, frame)
@@ -269,9 +283,22 @@ func (c *Caller) Replay() (result, unhandled []byte) {
 	return s.result[:s.resultSize], bytes.Clone(c.mem[frameAt:][:s.frameSize])
 }
 
-// Finish records that the surrogate is about to exit with a status.
+// Finish records that the surrogate is about to exit with a status, and aborts the transfers of workers. It must be
+// called at most once.
 func (c *Caller) Finish(status unix.WaitStatus) {
 	c.update(func(s *callerState) { s.finished, s.status = true, status })
+	c.stopWorkers()
+	close(c.finished)
+}
+
+// AwaitFinish waits until this daemon calls Finish. It returns false if ctx ends first.
+func (c *Caller) AwaitFinish(ctx context.Context) bool {
+	select {
+	case <-c.finished:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // Finished returns the status that was passed to Finish.

@@ -59,7 +59,7 @@ func copyUntilKilled() {
 		log.Fatal("cannot resume: ", err)
 	}
 	for buf := make([]byte, 3*sys.PipeBuffer); err == nil || err == unix.EINTR || err == unix.EAGAIN; {
-		switch data, _ := c.Unsent(); {
+		switch data, _, _ := c.Unsent(); {
 		case c.Unwritten() > 0:
 			_, err = c.Write(1)
 		case len(data) == 0:
@@ -158,9 +158,11 @@ func TestShortLinesDoNotFillPipe(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer closeAll([]*os.File{r, w})
+	fd := int(w.Fd())
+	testkit.Must(t, unix.SetNonblock(fd, true))
 	for line := range 4097 { // the last one does not fit
 		c.Received(protocol.Frame(protocol.KindStdout, []byte("a 16-byte line.\n")...))
-		if _, err := c.Write(int(w.Fd())); (err == unix.EAGAIN) != (line == 4096) {
+		if _, err := c.Write(fd); (err == unix.EAGAIN) != (line == 4096) {
 			t.Fatalf("line %d: %v", line, err)
 		}
 		c.Handled(func(*protocol.Progress) {})

@@ -32,6 +32,7 @@ type SenderConfig struct {
 	AsUser     func(func())                      // runs a function with the caller's credentials
 	Record     func(func(*protocol.Progress))    // updates the caller's journal
 	Abandoned  func() bool                       // reports whether other processes may be using the input by now
+	Fail       func(error)                       // ends the caller, after persist.ErrUnknown
 }
 
 // Sender sends a caller's standard input to the command.
@@ -45,9 +46,8 @@ type Sender struct {
 	Done  chan struct{}
 
 	// The state that the previous rexecd has left.
-	saved     protocol.Progress
-	unsent    []byte
-	unsentEOF bool
+	saved    protocol.Progress
+	reserved int // credit for the input that it has not sent
 }
 
 const (
@@ -60,9 +60,8 @@ const (
 func NewSender(c SenderConfig) (*Sender, error) {
 	in := &Sender{SenderConfig: c, Done: make(chan struct{})}
 	if c.Journal != nil {
-		in.saved = c.Journal.Progress()
-		in.unsent, in.unsentEOF = c.Journal.Unsent()
-		c.Credit.reserve(len(in.unsent))
+		in.saved, in.reserved = c.Journal.Progress(), c.Journal.MaxUnsent()
+		c.Credit.reserve(in.reserved)
 	}
 	if c.File == nil {
 		return in, nil
@@ -118,7 +117,7 @@ func (in *Sender) copy() {
 		in.Record(func(p *protocol.Progress) { p.Wanted = p.Wanted || !poll.Closed(in.Closing) })
 	}
 	if in.saved.Ended || in.saved.Peeked > 0 && in.pipe != nil && !in.skip(int(in.saved.Peeked)) ||
-		!in.send(protocol.Frame(protocol.KindStdin, in.unsent...), false, in.unsentEOF) {
+		!in.sendUnsent() {
 		return
 	}
 	buf := make([]byte, protocol.HeadSize+firstBuffer)
@@ -139,21 +138,35 @@ func (in *Sender) copy() {
 		got = max(got, 0)
 		in.Credit.release(n - got)
 		protocol.PutHead(buf, protocol.KindStdin, got)
-		if more := in.send(buf[:protocol.HeadSize+got], look, err != nil); look && !in.skip(got) || !more {
+		if more := in.send(buf[:protocol.HeadSize+got], look, err); look && !in.skip(got) || !more {
 			return
 		}
 	}
 }
 
-// send sends a KindStdin frame unless it is empty, and then EOF if eof is set. It reports whether more may be sent.
-func (in *Sender) send(frame []byte, peeked, eof bool) bool {
+// sendUnsent sends the input that the previous rexecd has read. It reports whether more may be sent.
+func (in *Sender) sendUnsent() bool {
+	data, eof, err := in.Journal.Unsent()
+	if in.Credit.release(in.reserved - len(data)); eof {
+		err = io.EOF
+	}
+	return in.send(protocol.Frame(protocol.KindStdin, data...), false, err)
+}
+
+// send sends a KindStdin frame unless it is empty, and then EOF if the read has failed. It reports whether more may be
+// sent.
+func (in *Sender) send(frame []byte, peeked bool, readErr error) bool {
+	if errors.Is(readErr, persist.ErrUnknown) { // the command must not see a false EOF
+		in.Fail(readErr)
+		return false
+	}
 	if len(frame) > protocol.HeadSize && in.Write(frame, peeked) != nil {
 		return false
 	}
-	if eof {
+	if readErr != nil {
 		_ = in.Write(protocol.Frame(protocol.KindStdinEOF), false) // the reader notices a lost link
 	}
-	return !eof
+	return readErr == nil
 }
 
 // skip waits for the command to read the bytes that were sent, and removes those that it read from the pipe. It
@@ -169,7 +182,7 @@ func (in *Sender) skip(sent int) bool {
 	return !over
 }
 
-// get reads or peeks at the input. Any error counts as EOF.
+// get reads or peeks at the input.
 func (in *Sender) get(b []byte, look bool) (int, error) {
 	if !look {
 		return in.read(b)
@@ -202,11 +215,11 @@ func (in *Sender) rewind() {
 		return
 	}
 	if left, _ := in.Credit.drain(); left > 0 && !in.Abandoned() {
-		in.Journal.Rewind(func() { _, _ = in.File.Seek(-int64(left), io.SeekCurrent) })
+		in.Journal.Rewind(in.File, left)
 	}
 }
 
-// read reads once. Any error counts as EOF.
+// read reads once.
 func (in *Sender) read(b []byte) (int, error) {
 	if in.File == nil {
 		return in.Reader.Read(b)

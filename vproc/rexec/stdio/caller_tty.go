@@ -1,6 +1,7 @@
 package stdio
 
 import (
+	"errors"
 	"os"
 	"sync"
 	"time"
@@ -40,12 +41,14 @@ func NewCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool
 	return &CallerTTY{File: f, foreground: foreground, send: send, Original: modes, Wanted: make(chan struct{}, 1)}
 }
 
-// Watch sends input when the command wants it, until leaving is closed.
-func (t *CallerTTY) Watch(leaving <-chan struct{}) {
-	raw, err := t.File.SyscallConn()
-	if err != nil {
-		return
+// Watch sends input when the command wants it, until leaving is closed. It fails only with persist.ErrUnknown.
+func (t *CallerTTY) Watch(leaving <-chan struct{}) error {
+	if data, eof, err := t.Journal.UnsentTyped(); err != nil {
+		return err
+	} else if len(data) > 0 || eof {
+		t.sendInput(data)
 	}
+	raw, _ := t.File.SyscallConn()                                            // fails only for a nil file
 	for raw.Read(func(fd uintptr) bool { return poll.Readable(fd) }) == nil { // until Close
 		var wanted <-chan struct{}
 		if t.foreground(t.File) {
@@ -54,36 +57,40 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) {
 		}
 		select {
 		case <-wanted:
-			t.forwardInput()
+			if err := t.forwardInput(); errors.Is(err, persist.ErrUnknown) { // otherwise another process took it
+				return err
+			}
 		case <-time.After(ForegroundPoll):
 			if wanted != nil { // another process may have taken the input or the foreground
 				t.send(protocol.Frame(protocol.KindTTYKeys, 0))
 			}
 		case <-leaving:
-			return
+			return nil
 		}
 	}
+	return nil
 }
 
 // forwardInput reads once and sends the data, which is one line in canonical mode.
-func (t *CallerTTY) forwardInput() {
+func (t *CallerTTY) forwardInput() error {
 	if !t.foreground(t.File) {
-		return
+		return nil
 	}
-	if t.Journal != nil { // the next rexecd must not continue without this input
-		t.Journal.Record(func(p *protocol.Progress) { p.Busy++ })
-		defer t.Journal.Record(func(p *protocol.Progress) { p.Busy-- })
-	}
-	b := make([]byte, 4<<10)
+	b := make([]byte, persist.MaxTyped)
 	n := 0
-	err := sys.Control(t.File, func(fd int) (err error) { n, err = unix.Read(fd, b); return err })
-	switch {
-	case err != nil: // another process took the input
-	case n == 0:
-		t.send(protocol.Frame(protocol.KindTTYInput, t.Original.Cc[unix.VEOF]))
-	default:
-		t.send(protocol.Frame(protocol.KindTTYInput, b[:n]...))
+	err := sys.Control(t.File, func(fd int) (err error) { n, err = t.Journal.ReadTyped(fd, b); return err })
+	if err == nil {
+		t.sendInput(b[:n])
 	}
+	return err
+}
+
+// sendInput sends the result of a read. Empty data means EOF.
+func (t *CallerTTY) sendInput(data []byte) {
+	if len(data) == 0 {
+		data = []byte{t.Original.Cc[unix.VEOF]}
+	}
+	t.send(protocol.Frame(protocol.KindTTYInput, data...))
 }
 
 // SetModes applies the modes that the command has set, except for the output flags.
