@@ -3,6 +3,8 @@ package sys
 import (
 	"runtime"
 	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 // Receipt records a system call of a deputy or Worker. It must be in shared memory (see Overlay), where the next
@@ -41,4 +43,9 @@ func (r *Receipt) Make(c *Call) error {
 	StoreKept(bytesOf(&r.started), 0)
 	c.Kept = bytesOf(&r.result)
 	return Make(c)
+}
+
+// WriteCall returns a call of write(2).
+func WriteCall(fd int, b []byte) Call {
+	return Call{Nr: unix.SYS_WRITE, Args: [6]uint64{uint64(fd), 0, uint64(len(b))}, Mem: []Memory{{Arg: 1, Data: b}}}
 }

@@ -212,10 +212,6 @@ class Driver:
         def migrate():
             message = self.migrate(target, "--memory", memory).stderr
             print(message, end="", flush=True)
-            # A crash ends a starting command with a new PID, such as migrate's part on the source (docs/processes.md).
-            # The migration that it has requested goes on, so wait for that.
-            while "its result is unknown" in message and "already being" in self.migrate(target).stderr:
-                time.sleep(0.05)
 
         self.place(source)
         print(f"{source} to {target}, {memory}: ", end="")
@@ -259,4 +255,5 @@ def driver(seed, rounds):
     print(f"survived {killers.kills} crashes")
 
 
-{"killer": killer, "worker": worker, "driver": driver}[sys.argv[1]](*map(int, sys.argv[2:]))
+if __name__ == "__main__":
+    {"killer": killer, "worker": worker, "driver": driver}[sys.argv[1]](*map(int, sys.argv[2:]))

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -127,6 +128,9 @@ func (c *command) serve() {
 	} else {
 		close(c.leader)
 	}
+	if len(c.signals.list) > 0 { // from the previous rexecd
+		c.others.Go(c.retrySignals)
+	}
 	c.others.Go(c.watch)
 	c.serving.Store(true)
 	c.read()
@@ -149,8 +153,7 @@ func (c *command) serve() {
 
 // read handles incoming frames until the link ends.
 func (c *command) read() {
-	state := c.journal.State()
-	if f := state.Unhandled(); f != nil && !c.handle(protocol.Kind(f[0]), f[protocol.HeadSize:]) {
+	if f := c.journal.Unhandled(); f != nil && !c.handle(protocol.Kind(f[0]), f[protocol.HeadSize:]) {
 		return
 	}
 	for {
@@ -176,7 +179,7 @@ func (c *command) handle(k protocol.Kind, data []byte) bool {
 	case k == protocol.KindLocks && len(data) > 1:
 		c.locks.update(data)
 	case k == protocol.KindTTYInput && c.io.TTY != nil:
-		_, _ = c.io.TTY.Master.Write(data)
+		c.journal.Type(c.io.TTY.Master, data)
 	case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:
 		c.setBackground(data[0] != 0)
 	case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.io.Control != nil:
@@ -219,13 +222,13 @@ func (c *command) handle(k protocol.Kind, data []byte) bool {
 	return true
 }
 
-// signal sends sig to the command's process group.
+// signal sends the signal in the current frame to the command's process group.
 func (c *command) signal(sig unix.Signal) {
-	if c.io.Control != nil {
-		_, _ = c.io.Control.Write([]byte{proc.MsgSignal, byte(sig)})
-		return
+	if once := c.journal.ForFrame(); c.io.Control != nil {
+		_, _ = once.Write(c.io.Control.(syscall.Conn), []byte{proc.MsgSignal, byte(sig)})
+	} else {
+		c.p.signalOnce(once, sig)
 	}
-	c.p.signal(sig)
 }
 
 // continueProcess continues the command; see proc.MsgContinue.

@@ -56,8 +56,11 @@ type Places interface {
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.runner.c.Places != nil {
 		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
-		if c.family.Undo = image.InheritUndo(int(spec.Place.PID)); c.family.Undo != nil {
-			c.dropStart()
+		if undo := image.InheritUndo(int(spec.Place.PID)); undo != nil {
+			c.family.Undo = func(do sys.Semop) error {
+				c.dropStart() // the adjustments would be applied when the next rexecd kills the placeholder
+				return undo(do)
+			}
 		}
 		c.family.BeforeExec = c.journalBeforeExec
 		pid, pidfd, err = c.create(ctx, spec)
@@ -73,7 +76,6 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 		c.runner.log.Debug("cannot use the caller's PID; the command gets a local PID",
 			"op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
 	}
-	c.dropStart()
 	if c.wasFenced() { // which also kills placeholders, and so can be why the identity was unavailable
 		return 0, nil, errors.New("the node lost contact with the cluster during the start")
 	}
@@ -85,10 +87,15 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 	if c.io.TTY != nil {
 		plain.Session, plain.Background = true, c.req.TTY.Background
 	}
+	spawner := c.runner.c.Spawn
 	if c.from != 0 {
-		return c.runner.c.Guests.Spawn(ctx, &plain, c.io.Child)
+		spawner = c.runner.c.Guests
 	}
-	return c.runner.c.Spawn.Spawn(ctx, &plain, c.io.Child)
+	if pid, pidfd, err = spawner.SpawnRecorded(ctx, &plain, c.io.Child, c.journalBeforeSpawn()); err != nil {
+		c.cancelJournal()
+	}
+	c.journal.EndSpawn(pid, pidfd)
+	return pid, pidfd, err
 }
 
 // create creates the process with the caller's identity. It omits the controlling terminal if the session already has
@@ -146,7 +153,7 @@ func (c *command) deliverSignal(info *sys.Siginfo) {
 	case info.Code < 0 && info.Code != siTKill:
 		c.queueSignal(info)
 	default:
-		c.p.sendAs(info)
+		c.p.sendAsOnce(c.journal.ForFrame(), info)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
@@ -13,7 +14,7 @@ import (
 // commandInfo is the constant part of a command's journal.
 type commandInfo struct {
 	From     id.Node
-	PID      int32
+	PID      int32            // 0 if it is in persist.State
 	Request  protocol.Request // without the arguments and the environment
 	Identity proc.Place
 	Migrated bool
@@ -31,7 +32,22 @@ func (c *command) journalBeforeExec(pidfd *os.File) {
 	}
 }
 
-// cancelJournal undoes journalBeforeExec, if that was called.
+// journalBeforeSpawn is the same for a command that gets a new PID. It returns the argument for Spawner.SpawnRecorded.
+func (c *command) journalBeforeSpawn() func(*os.File) *sys.Mmsg {
+	if c.createJournal(0, nil, proc.Place{}); !c.storeJournal() {
+		c.dropStart()
+		return nil
+	}
+	return func(conn *os.File) *sys.Mmsg {
+		sent := c.journal.BeginSpawn(conn)
+		if !c.journal.Resumable() {
+			c.dropStart()
+		}
+		return sent
+	}
+}
+
+// cancelJournal undoes journalBeforeExec or journalBeforeSpawn, if one was called.
 func (c *command) cancelJournal() {
 	if c.journal == nil {
 		return

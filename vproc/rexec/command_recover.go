@@ -141,7 +141,9 @@ func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservati
 		}
 	}()
 	var info commandInfo
-	err = json.Unmarshal(description, &info)
+	if err = json.Unmarshal(description, &info); err == nil && info.PID == 0 {
+		info.PID, err = r.settleSpawn(j, set)
+	}
 	p := newProcess(info.PID, j.Files()[persist.Pidfd])
 	if err == nil {
 		err = r.settleHandover(j, p)
@@ -183,6 +185,27 @@ func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservati
 	return c, nil
 }
 
+// settleSpawn returns the PID of a command that the previous rexecd has requested from the spawn daemon. It adds the
+// pidfd to the journal and to its set of files if they lack it.
+func (r *commandRunner) settleSpawn(j *persist.Journal, set []*os.File) (int32, error) {
+	if conn := j.Files()[persist.Spawn]; conn != nil {
+		pid, pidfd, err := r.c.Spawn.Recover(conn, j.SpawnRequested())
+		if err != nil {
+			return 0, err
+		}
+		if j.EndSpawn(pid, pidfd); pid != 0 {
+			set[persist.Pidfd] = pidfd
+			p := newProcess(pid, pidfd)
+			p.session = sessionDigest(j.State().Session.Token)
+			r.procs.record(p) // so that it is hung up if it cannot be resumed
+		}
+	}
+	if j.Files()[persist.Pidfd] == nil {
+		return 0, errNotStarted
+	}
+	return j.State().SpawnedPID, nil
+}
+
 // restore sets the fields of a new command from its journal.
 func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.State) {
 	c.journal, c.identity, c.family.Children, c.io.Pipes = j, info.Identity, info.Children, info.Pipes
@@ -198,7 +221,7 @@ func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.
 	c.stops.Store(uint32(state.Job.LastStop))
 	c.running.Store(!state.Job.Stopped)
 	c.lastContinue.Store(uint32(state.Job.LastContinue))
-	c.background = state.Job.Background
+	c.background, c.signals.list = state.Job.Background, j.HeldSignals()
 	if h := state.Handover; h.Committed {
 		c.migrating.Store(true)
 		c.migrated.Store(c.newHandover(h.Node, h.Token, j.Files()[persist.UnreadInput]))

@@ -19,7 +19,7 @@ type signalQueue struct {
 }
 
 const (
-	maxQueuedSignals    = 1 << 16 // further signals are dropped
+	maxQueuedSignals    = persist.MaxHeldSignals // further signals are dropped
 	signalRetryInterval = 5 * time.Millisecond
 )
 
@@ -29,14 +29,13 @@ func (c *command) queueSignal(info *sys.Siginfo) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch n := len(q.list); {
-	case n == 0 && !errors.Is(c.p.sendInfo(info), unix.EAGAIN):
+	case n == 0 && !errors.Is(c.p.sendInfoOnce(c.journal.ForFrame(), info), unix.EAGAIN):
 	case n == maxQueuedSignals:
 		c.runner.log.Warn("the command's signal queue is full; dropping a signal",
 			"op", "rexec", "pid", c.p.pid, "signal", int(info.Signal))
 	default:
 		q.list = append(q.list, info)
-		if n == 0 {
-			c.journal.Update(func(s *persist.State) { s.SignalsQueued = true })
+		if c.journal.HoldSignal(info); n == 0 {
 			c.others.Go(c.retrySignals)
 		}
 	}
@@ -60,9 +59,9 @@ func (c *command) flushSignals() (more bool) {
 	q := &c.signals
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for len(q.list) > 0 && !errors.Is(c.p.sendInfo(q.list[0]), unix.EAGAIN) {
+	send := func(once persist.Once) bool { return !errors.Is(c.p.sendInfoOnce(once, q.list[0]), unix.EAGAIN) }
+	for len(q.list) > 0 && c.journal.ReleaseSignal(send) {
 		q.list = q.list[1:]
 	}
-	c.journal.Update(func(s *persist.State) { s.SignalsQueued = len(q.list) > 0 })
 	return len(q.list) > 0
 }

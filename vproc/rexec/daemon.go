@@ -18,6 +18,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/rate"
+	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/migrate"
 	"ssi/vproc/rexec/protocol"
@@ -26,7 +27,9 @@ import (
 
 // Spawner creates processes (vproc/spawn.Client).
 type Spawner interface {
-	Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid int32, pidfd *os.File, err error)
+	SpawnRecorded(ctx context.Context, s *proc.Spec, files []*os.File,
+		record func(conn *os.File) *sys.Mmsg) (pid int32, pidfd *os.File, err error)
+	Recover(conn *os.File, sent bool) (pid int32, pidfd *os.File, err error)
 }
 
 // Guests creates processes for users of other nodes (vproc/spawn.Guests).

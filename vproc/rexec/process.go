@@ -8,6 +8,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/lifecycle"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/usage"
 )
@@ -79,13 +80,25 @@ func (p *process) Observe() (o lifecycle.Observation) {
 
 // signal sends sig to the process group of the command: the one that it leads, or
 // that of its surrogate.
-func (p *process) signal(sig unix.Signal) {
+func (p *process) signal(sig unix.Signal) { p.signalOnce(persist.Unrecorded, sig) }
+
+func (p *process) signalOnce(once persist.Once, sig unix.Signal) {
 	switch {
 	case p.group == 0 || p.group == p.pid:
-		_ = p.send(sig, pidfdGroup)
+		_ = p.sendOnce(once, sys.Identity{Self: true}, sig, pidfdGroup)
 	case p.alive(): // the group still exists, unless the process has left it
-		_ = unix.Kill(-int(p.group), sig)
+		_, _ = once(sys.Identity{Self: true},
+			sys.Call{Nr: unix.SYS_KILL, Args: [6]uint64{uint64(-p.group), uint64(sig)}})
 	}
+}
+
+// sendOnce calls pidfd_send_signal(2).
+func (p *process) sendOnce(once persist.Once, who sys.Identity, sig unix.Signal, flags int, info ...sys.Memory) error {
+	return sys.Control(p.pidfd, func(fd int) error {
+		_, err := once(who, sys.Call{Nr: unix.SYS_PIDFD_SEND_SIGNAL, Mem: info,
+			Args: [6]uint64{uint64(fd), uint64(sig), 0, uint64(flags)}})
+		return err
+	})
 }
 
 // kill kills the process, and the process group that it leads.
@@ -100,22 +113,26 @@ const capKill = 5
 // siTKill is SI_TKILL of sigaction(2).
 const siTKill = -6
 
-func (p *process) sendInfo(info *sys.Siginfo) error {
-	return sys.Control(p.pidfd, func(fd int) error { return sys.SendInfo(fd, info) })
+func (p *process) sendInfo(info *sys.Siginfo) error { return p.sendInfoOnce(persist.Unrecorded, info) }
+
+func (p *process) sendInfoOnce(once persist.Once, info *sys.Siginfo) error {
+	return p.sendOnce(once, sys.Identity{Self: true}, info.Signal, 0, sys.Memory{Arg: 2, Data: info.Append(nil)})
 }
 
 // sendAs sends a signal as if by kill(2) or tgkill(2) from the sender in info. If the sender's PID is in use here, a
 // different PID appears.
-func (p *process) sendAs(info *sys.Siginfo) {
-	_ = sys.Control(p.pidfd, func(fd int) error {
-		who := sys.Identity{PID: int(info.PID), UID: info.UID, EUID: info.UID, Caps: 1 << capKill}
-		kill := []sys.Call{{Nr: unix.SYS_PIDFD_SEND_SIGNAL, Args: [6]uint64{uint64(fd), uint64(info.Signal)}}}
-		if info.Code == siTKill && p.alive() { // it is not reaped before its exit is reported
-			kill[0] = sys.Call{Nr: unix.SYS_TGKILL, Args: [6]uint64{uint64(p.pid), uint64(p.pid), uint64(info.Signal)}}
-		}
-		if err := sys.Deputize(who, kill); err != nil || kill[0].Errno() != 0 {
-			return unix.PidfdSendSignal(fd, info.Signal, nil, 0)
-		}
-		return nil
-	})
+func (p *process) sendAs(info *sys.Siginfo) { p.sendAsOnce(persist.Unrecorded, info) }
+
+func (p *process) sendAsOnce(once persist.Once, info *sys.Siginfo) {
+	var err error
+	who := sys.Identity{PID: int(info.PID), UID: info.UID, EUID: info.UID, Caps: 1 << capKill}
+	if info.Code == siTKill && p.alive() { // it is not reaped before its exit is reported
+		_, err = once(who,
+			sys.Call{Nr: unix.SYS_TGKILL, Args: [6]uint64{uint64(p.pid), uint64(p.pid), uint64(info.Signal)}})
+	} else {
+		err = p.sendOnce(once, who, info.Signal, 0)
+	}
+	if err != nil {
+		_ = p.sendOnce(once, sys.Identity{Self: true}, info.Signal, 0)
+	}
 }

@@ -29,12 +29,16 @@ type processTable struct {
 
 // attach adds p to the table and records it for a restarted rexecd.
 func (pt *processTable) attach(p *process) {
+	pt.record(p)
+	pt.add(p)
+}
+
+func (pt *processTable) record(p *process) {
 	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, p.session) })
 	if err != nil {
 		pt.log.Warn("cannot record a command; it will not be hung up if rexecd crashes",
 			"op", "rexec", "pid", p.pid, "err", err)
 	}
-	pt.add(p)
 }
 
 // add adds p to the table.

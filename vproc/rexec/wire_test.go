@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/vproc/rexec/protocol"
 )
@@ -66,9 +67,10 @@ func TestCloseLeaksNothing(t *testing.T) {
 	<-done
 }
 
-type deadSpawner struct{}
+type deadSpawner struct{ Spawner }
 
-func (deadSpawner) Spawn(ctx context.Context, _ *proc.Spec, _ []*os.File) (int32, *os.File, error) {
+func (deadSpawner) SpawnRecorded(ctx context.Context, _ *proc.Spec, _ []*os.File,
+	_ func(*os.File) *sys.Mmsg) (int32, *os.File, error) {
 	<-ctx.Done()
 	return 0, nil, ctx.Err()
 }

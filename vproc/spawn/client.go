@@ -1,6 +1,7 @@
 package spawn
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -16,7 +17,6 @@ import (
 	"ssi/internal/interrupt"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
-	"ssi/internal/wire"
 )
 
 // maxWait bounds one request when the caller sets no deadline. Beyond it the
@@ -45,6 +45,12 @@ func NewClient(path string) *Client { return &Client{path: path} }
 // *proc.Failure says why the process could not be created; any other error is
 // one of the spawn role, and there is no process then.
 func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid int32, pidfd *os.File, err error) {
+	return c.SpawnRecorded(ctx, s, files, nil)
+}
+
+// SpawnRecorded is like Spawn. If record is not nil and this process is killed, Recover returns the result.
+func (c *Client) SpawnRecorded(ctx context.Context, s *proc.Spec, files []*os.File, record Recorder) (pid int32,
+	pidfd *os.File, err error) {
 	req, err := s.Append(make([]byte, lenSize, 4096))
 	if err != nil {
 		return 0, nil, err
@@ -64,7 +70,7 @@ func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 	}
 	defer unlock()
 	for try := 0; ; try++ {
-		pid, pidfd, err = c.request(ctx, deadline, req, files)
+		pid, pidfd, err = c.request(ctx, deadline, req, files, record)
 		// The role was started anew and had not read the request: unix(7) tells so by
 		// these, EPIPE to who writes, and ECONNRESET to who waits for the answer.
 		if unread := errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET); !unread || try == maxLives {
@@ -74,15 +80,19 @@ func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 }
 
 // request makes one attempt; mu is held.
-func (c *Client) request(ctx context.Context, deadline time.Time, req []byte, files []*os.File) (pid int32,
-	pidfd *os.File, err error) {
+func (c *Client) request(ctx context.Context, deadline time.Time, req []byte, files []*os.File,
+	record Recorder) (pid int32, pidfd *os.File, err error) {
 	if err := c.connect(deadline); err != nil {
 		return 0, nil, err
 	}
 	defer interrupt.By(ctx, c.conn.SetDeadline)()
-	pid, pidfd, err = c.exchange(req, files)
+	if record != nil {
+		pid, pidfd, err = c.exchangeRecorded(req, files, record)
+	} else if err = c.send(req, files); err == nil {
+		pid, pidfd, err = receiveReply(c.conn, 0)
+	}
 	var f *proc.Failure
-	if err != nil && !errors.As(err, &f) {
+	if record != nil || err != nil && !errors.As(err, &f) {
 		// What was asked may still be done: its answer finds nobody, so the role
 		// ends the process again.
 		_ = c.conn.Close()
@@ -105,7 +115,7 @@ func (c *Client) connect(deadline time.Time) error {
 	return c.conn.SetDeadline(deadline)
 }
 
-func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error) {
+func (c *Client) send(req []byte, files []*os.File) error {
 	fds := make([]int, len(files))
 	for i, f := range files {
 		fds[i] = int(f.Fd()) // theirs, not ours: blocking is right
@@ -115,30 +125,32 @@ func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error)
 		_, err = c.conn.Write(req[n:])
 	}
 	if err != nil {
-		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
+		return fmt.Errorf("spawn daemon: %w", err)
 	}
-	var head [lenSize]byte
-	var oob [64]byte
-	n, oobn, _, _, err := c.conn.ReadMsgUnix(head[:], oob[:])
-	if err == nil && n == 0 {
+	return nil
+}
+
+// receiveReply reads a reply, which is small enough to arrive in one piece.
+func receiveReply(conn *net.UnixConn, flags int) (_ int32, _ *os.File, err error) {
+	var n, oobn int
+	reply, oob := make([]byte, lenSize+maxReply), make([]byte, 64)
+	raw, _ := conn.SyscallConn() // fails only for a nil connection
+	late := raw.Read(func(fd uintptr) bool {
+		n, oobn, _, _, err = unix.Recvmsg(int(fd), reply, oob, flags|unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+		return !errors.Is(err, unix.EAGAIN)
+	})
+	var got []int
+	if err = cmp.Or(late, err); err == nil {
+		got, err = sys.Rights(oob[:oobn])
+	}
+	if err == nil && n != lenSize+int(binary.BigEndian.Uint32(reply)) {
 		err = io.ErrUnexpectedEOF
-	}
-	if err != nil {
-		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
-	}
-	got, err := sys.Rights(oob[:oobn])
-	if err == nil {
-		_, err = io.ReadFull(c.conn, head[n:])
-	}
-	var body []byte // stays empty if the reply is too long, which decodeReply rejects
-	if size, tooLong := wire.Prefixed(maxReply).Length(head[:]); err == nil && tooLong == nil {
-		body, err = wire.ReadBody(c.conn, nil, size)
 	}
 	if err != nil {
 		closeFDs(got)
 		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
 	}
-	pid, f, err := decodeReply(body)
+	pid, f, err := decodeReply(reply[lenSize:n])
 	switch {
 	case err == nil && f == nil && len(got) == 1:
 		return pid, os.NewFile(uintptr(got[0]), "pidfd"), nil

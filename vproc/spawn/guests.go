@@ -35,15 +35,26 @@ func NewGuests(client *Client, base string) *Guests { return &Guests{client: cli
 
 // Spawn is Client.Spawn for a guest.
 func (g *Guests) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid int32, pidfd *os.File, err error) {
+	return g.SpawnRecorded(ctx, s, files, nil)
+}
+
+// SpawnRecorded is Client.SpawnRecorded for a guest.
+func (g *Guests) SpawnRecorded(ctx context.Context, s *proc.Spec, files []*os.File, record Recorder) (pid int32,
+	pidfd *os.File, err error) {
 	if g.base == "" {
-		return g.client.Spawn(ctx, s, files)
+		return g.client.SpawnRecorded(ctx, s, files, record)
 	}
 	dir, err := g.cgroup()
 	if err != nil {
 		return 0, nil, err
 	}
 	defer func() { _ = dir.Close() }()
-	return g.client.Spawn(ctx, s, append(files[:len(files):len(files)], dir))
+	return g.client.SpawnRecorded(ctx, s, append(files[:len(files):len(files)], dir), record)
+}
+
+// Recover is the same as Client.Recover.
+func (g *Guests) Recover(stored *os.File, sent bool) (pid int32, pidfd *os.File, err error) {
+	return g.client.Recover(stored, sent)
 }
 
 // cgroup returns the directory for a new guest, which the caller closes. A cgroup that

@@ -1,6 +1,7 @@
 package persist
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +18,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-const formatVersion = 2
+const formatVersion = 3
 
 // The layout of the memory file. It starts with a header and ends with the description, which is not mapped.
 const (
@@ -25,7 +26,9 @@ const (
 	inputAt       = backlogAt + resume.Window
 	inputSize     = 2 * protocol.StdinWindow // a migrated process also gets back the contents of its old pipe
 	outputsAt     = inputAt + inputSize + backlogAt
-	descriptionAt = outputsAt + outputCount*protocol.MaxData
+	heldSignalsAt = outputsAt + outputCount*protocol.MaxData
+	controlAt     = heldSignalsAt + 32*MaxHeldSignals
+	descriptionAt = controlAt + protocol.HeadSize + protocol.MaxData
 )
 
 type header struct {
@@ -33,6 +36,8 @@ type header struct {
 	current atomic.Uint32 // index in states; a change is prepared in the other State
 	states  [2]State
 	reads   [outputCount]lastRead
+	calls   [callCount]lastCall
+	request sys.Mmsg // see BeginSpawn
 }
 
 // Indexes in Files.
@@ -46,6 +51,7 @@ const (
 	Master
 	Slave
 	UnreadInput // the read end of Stdin, after SetHandover
+	Spawn       // the connection to the spawn daemon, until there is a Pidfd
 	firstStage  // both ends of a staging pipe for each output, and then for the input
 	fileCount   = firstStage + 2*(outputCount+1)
 )
@@ -61,7 +67,7 @@ type Journal struct {
 
 	mu     sync.Mutex
 	closed bool
-	files  Files       // the Journal owns only its memory, its staging pipes and Control
+	files  Files       // the Journal owns only its memory, its staging pipes, Control and Spawn
 	box    *keeper.Box // nil unless the files are stored
 }
 
@@ -97,6 +103,9 @@ func Open(set []*os.File) (j *Journal, description []byte, err error) {
 	}
 	if err == nil && (len(description) == 0 || j.head.version != formatVersion) {
 		err = errors.New("unsupported format")
+	}
+	if err == nil {
+		err = j.settleCalls()
 	}
 	if err != nil {
 		j.Close()
@@ -197,7 +206,7 @@ func (j *Journal) Close() {
 		j.closed = true
 		_ = unix.Munmap(j.mem)
 		for i, f := range j.files {
-			if i == memory || i == Control || i >= firstStage {
+			if i == memory || i == Control || i == Spawn || i >= firstStage {
 				_ = f.Close()
 			}
 		}
@@ -252,5 +261,14 @@ func (j *Journal) Received(frame []byte) {
 			copy(ring, data[copy(ring[s.Input.received%inputSize:], data):])
 		}
 		s.noteReceived(frame)
+		copy(j.mem[controlAt:], frame[:s.frameSize])
 	})
+}
+
+// Unhandled returns the control frame that may not have been handled, or nil. j may be nil.
+func (j *Journal) Unhandled() []byte {
+	if size := j.State().frameSize; size > 0 {
+		return bytes.Clone(j.mem[controlAt:][:size])
+	}
+	return nil
 }

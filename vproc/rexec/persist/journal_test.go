@@ -115,21 +115,22 @@ func TestInputIsWrittenOnce(t *testing.T) {
 	}
 }
 
-func TestUnhandledFrames(t *testing.T) {
-	for frame, repeated := range map[string]bool{
-		string(protocol.InfoFrame(&sys.Siginfo{Signal: unix.SIGTERM})):  true,
-		string(protocol.InfoFrame(&sys.Siginfo{Signal: 40})):            false,
-		string(protocol.Frame(protocol.KindTTYInput, 'y')):              false,
-		string(protocol.Frame(protocol.KindChild, make([]byte, 99)...)): false,
-	} {
-		j := create(t)
-		j.Received([]byte(frame))
-		s := restart(t, j).State()
-		if (string(s.Unhandled()) == frame) != repeated || (s.Obstacle() == "") != repeated {
-			t.Errorf("%q: unhandled %q, obstacle %q", frame, s.Unhandled(), s.Obstacle())
+func TestUnhandledFrameTakesEffectOnce(t *testing.T) {
+	j, line := create(t), bytes.Repeat([]byte("y"), 99)
+	r, w := pipe(t)
+	for n := 1; n <= 2; n++ {
+		frame := protocol.Frame(protocol.KindTTYInput, line...)
+		j.Received(frame)
+		_, err := j.ForFrame().Write(w, line[:10]) // a partial write, during which the daemon is killed
+		testkit.Must(t, err)
+		for range 2 {
+			if j = restart(t, j); !bytes.Equal(j.Unhandled(), frame) {
+				t.Fatalf("unhandled %q", j.Unhandled())
+			}
+			j.Type(w, line)
 		}
-		if s.Handled(); s.Unhandled() != nil || s.Obstacle() != "" || int(s.Received) != len(frame) {
-			t.Errorf("%q, after it was handled: %+v", frame, s)
+		if j.Update((*State).Handled); j.Unhandled() != nil || sys.Unread(int(r.Fd())) != n*len(line) {
+			t.Fatalf("frame %d: unhandled %q, %d bytes written", n, j.Unhandled(), sys.Unread(int(r.Fd())))
 		}
 	}
 }

@@ -10,9 +10,6 @@ import (
 	"ssi/vproc/usage"
 )
 
-// firstRealTime is the lowest signal that the kernel queues instead of merging.
-const firstRealTime = 32
-
 // State is the part of a command's state that changes. It has no pointers, because it is in shared memory.
 type State struct {
 	Received, Sent uint64 // byte offsets in the stream
@@ -27,22 +24,25 @@ type State struct {
 	Status           unix.WaitStatus // valid with Exited, like Used
 	Used             usage.Usage
 
-	CanKeepLink   bool  // see protocol.KindMigrationAck
-	Migrating     bool  // the caller was told of a migration that has not been aborted
-	Attempt       uint8 // the number of the last migration that the caller was told of
-	Arrivals      int   // number of descendants whose uncommitted copies are on this node
-	SignalsQueued bool  // rexecd holds signals that exceed RLIMIT_SIGPENDING
+	CanKeepLink bool  // see protocol.KindMigrationAck
+	Migrating   bool  // the caller was told of a migration that has not been aborted
+	Attempt     uint8 // the number of the last migration that the caller was told of
+	Arrivals    int   // number of descendants whose uncommitted copies are on this node
+	SpawnedPID  int32 // see Journal.EndSpawn
 
 	failed    bool                // KindError was sent
 	readsSent [outputCount]uint64 // for each output, the number of the last read that was sent
-	frame     [64]byte            // the control frame that is being handled
-	frameSize int                 // 0 if there is none; -1 if it must not be handled twice
+	frameSize int                 // of the control frame that is being handled, or 0
+	typed     int                 // bytes of its data that were written to the terminal
+	callLost  bool                // the result of a Once is unknown
+
+	signalsHeld, signalsReleased uint64
 }
 
 // Input describes the command's standard input. The counts are bytes.
 type Input struct {
-	Acked            uint64 // reported to the caller as consumed
-	Ended, Delivered bool   // EOF was received; EOF was typed on the terminal
+	Acked uint64 // reported to the caller as consumed
+	Ended bool   // EOF was received
 
 	received uint64
 	staged   uint64 // written to the staging pipe
@@ -86,27 +86,20 @@ func (s *State) Obstacle() string {
 		return "its caller was told that it has failed"
 	case s.Arrivals > 0:
 		return "a descendant was arriving"
-	case s.SignalsQueued || s.frameSize < 0:
-		return "a real-time signal or terminal input was being delivered"
+	case s.callLost:
+		return "a helper process was killed while it delivered a signal or terminal input"
 	}
 	return ""
 }
 
-// Unhandled returns the control frame that may not have been handled, or nil.
-func (s *State) Unhandled() []byte {
-	if s.frameSize <= 0 {
-		return nil
-	}
-	return s.frame[:s.frameSize]
-}
-
 // Handled records that the last frame has taken effect.
-func (s *State) Handled() { s.frameSize = 0 }
+func (s *State) Handled() { s.frameSize, s.typed = 0, 0 }
 
 // noteReceived applies a frame from the caller.
 func (s *State) noteReceived(frame []byte) {
 	k, data := protocol.Kind(frame[0]), frame[protocol.HeadSize:]
 	s.Received += uint64(len(frame))
+	s.Handled()
 	switch {
 	case k == protocol.KindStdin:
 		if !s.Input.Ended {
@@ -124,18 +117,7 @@ func (s *State) noteReceived(frame []byte) {
 	case k == protocol.KindMigrationAck && len(data) == 1:
 		s.CanKeepLink = true
 	}
-	if s.frameSize = copy(s.frame[:], frame); s.frameSize < len(frame) || !repeatable(k, data) {
-		s.frameSize = -1
-	}
-}
-
-// repeatable reports whether a control frame may be handled twice. Programs cannot rely on counting standard signals.
-func repeatable(k protocol.Kind, data []byte) bool {
-	if k == protocol.KindInfo {
-		info, ok := protocol.DecodeInfo(data)
-		return !ok || info.Signal < firstRealTime
-	}
-	return k != protocol.KindTTYInput
+	s.frameSize = len(frame)
 }
 
 // noteSent applies a frame to the caller.

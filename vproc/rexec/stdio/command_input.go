@@ -162,9 +162,8 @@ func (c *CommandIO) endInput() {
 		c.closeInput()
 		return
 	}
-	if cc := c.Request.Term.Cc; len(cc) > unix.VEOF && !c.journal.State().Input.Delivered {
-		_, _ = c.Term.Write(cc[unix.VEOF : unix.VEOF+1])
-		c.journal.Update(func(s *persist.State) { s.Input.Delivered = true })
+	if cc := c.Request.Term.Cc; len(cc) > unix.VEOF {
+		c.journal.TypeEOF(c.Term, cc[unix.VEOF])
 	}
 }
 

@@ -1,0 +1,38 @@
+package survival_test
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"ssi/test/harness"
+)
+
+// TestRexecdKilledInCalls kills rexecd in system calls that have taken effect, so that it never learns their results.
+// Each command must run once, with exactly its input, output and signals.
+func TestRexecdKilledInCalls(t *testing.T) {
+	t.Parallel()
+	const program = "/usr/bin/python3 -B /srv/commandcrashes.py"
+	seed := cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32()))
+	rounds := cmp.Or(os.Getenv("SSI_TEST_CRASHES"), fmt.Sprint(harness.Rounds(0, 30)))
+	t.Logf("SSI_TEST_SEED=%s", seed)
+	c := harness.StartOneRoot(t, 3, "crashpoints.py", "commandcrashes.py")
+	for _, n := range harness.FirstNodes(3) {
+		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s killer %d </dev/null >/dev/null 2>&1", program, n))
+		c.WaitConsoleOutput(n, "ss -Htln", ":7301")
+	}
+	c.StartJob(1, "job", fmt.Sprintf("%s driver %s %s '%s'", program, seed, rounds, os.Getenv("SSI_TEST_CASES")))
+	var out string
+	defer func() { t.Log(out) }()
+	for !strings.Contains(out, "\nstatus ") {
+		out = c.Must(1, "sh", "-c",
+			fmt.Sprintf("while [ $(wc -c </run/job) -le %d ]; do sleep 0.5; done; cat /run/job", len(out)))
+	}
+	if !regexp.MustCompile(`survived [1-9]\d* crashes\nstatus 0`).MatchString(out) {
+		t.Error("a command did not survive")
+	}
+}

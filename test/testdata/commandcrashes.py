@@ -1,0 +1,211 @@
+"""Kills rexecd in chosen system calls while it serves a command; see TestRexecdKilledInCalls.
+
+commandcrashes.py killer NODE                as in crashpoints.py
+commandcrashes.py driver SEED ROUNDS CASES   runs the cases that match, each with ROUNDS additional random crashes
+"""
+
+import ctypes
+import fcntl
+import os
+import random
+import re
+import socket
+import subprocess as sp
+import sys
+import tempfile
+import termios
+
+import crashpoints
+from crashpoints import TIMEOUT, libc, read
+
+TRANSFERS = {0: "read", 1: "write", 8: "lseek", 275: "splice"}
+OTHERS = {3: "close", 42: "connect", 46: "sendmsg", 47: "recvmsg", 48: "shutdown", 307: "sendmmsg",
+          319: "memfd_create", 424: "signal", 435: "clone3", 438: "pidfd_getfd"}
+FILES = {"/tmp/": "file", "pipe:": "pipe", "socket:": "socket", "/dev/pt": "tty", "/dev/tty": "tty"}
+LINES = [b"line %06d\n" % n for n in range(4)]
+entered = {}
+
+
+def call_name(tid):
+    """Names a call of the daemon or a helper when it has taken effect, but has not returned.
+
+    Transfers are named by their file, or "line" if they have moved one of LINES.
+    """
+    info = (ctypes.c_uint64 * 11)()
+    libc.ptrace(0x420E, tid, ctypes.sizeof(info), ctypes.addressof(info))
+    if info[0] & 255 == 1:
+        entered[tid] = info[3:7]
+        return None
+    number, fd, argument, size = entered.pop(tid, [None] * 4)
+    if (number, argument, info[3]) == (424, 40, 0):
+        return "queue"
+    if number not in TRANSFERS:
+        return OTHERS.get(number)
+    try:
+        path = os.readlink(f"/proc/{tid}/fd/{fd}")
+    except OSError:
+        return None
+    kind = next((kind for start, kind in FILES.items() if path.startswith(start)), None)
+    line = info[3] == len(LINES[0]) and (number == 1 or number == 0 and size > info[3])  # and not a frame
+    return kind and TRANSFERS[number] + "-" + ("line" if line else kind)
+
+
+def start(script, *flags, **options):
+    return sp.Popen(["onnode", *flags, "2", "sh", "-c", script + "\nexit 7"], bufsize=0, **options)
+
+
+def expect(got, want):
+    assert got == want, f"got {got!r:.200}, want {want!r:.200}"
+
+
+def finish(command):
+    expect(command.wait(TIMEOUT), 7)
+
+
+def write_lines(output):
+    """Has a command write each line separately."""
+    command = start('while read l; do echo "$l"; echo >&2; done', stdin=sp.PIPE, stdout=output, stderr=sp.PIPE,
+                    user=4242, cwd="/")
+    for line in LINES:
+        command.stdin.write(line)
+        expect(read(command.stderr.fileno(), 1), b"\n")
+    command.stdin.close()
+    finish(command)
+
+
+def file():
+    with tempfile.TemporaryFile(random.choice(["w+b", "a+b"])) as f:
+        write_lines(f)
+        expect(os.pread(f.fileno(), 999, 0), b"".join(LINES))
+
+
+def pipe():
+    r, w = os.pipe()
+    write_lines(w)
+    os.close(w)
+    expect(read(r, 999), b"".join(LINES))
+
+
+def echo(ours, theirs):
+    with ours:
+        with theirs:
+            command = start("cat", stdin=theirs, stdout=theirs)
+        for line in LINES:
+            ours.send(line)
+            expect(read(ours.fileno(), len(line)), line)
+        ours.shutdown(socket.SHUT_WR)
+        expect(read(ours.fileno(), 1), b"")
+        finish(command)
+
+
+def tcp():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        echo(socket.create_connection(listener.getsockname()), listener.accept()[0])
+
+
+def packets():
+    echo(*socket.socketpair(type=socket.SOCK_SEQPACKET))
+
+
+def typing(*flags):
+    master, slave = os.openpty()
+    command = start("cat; echo end; cat", *flags, stdin=slave, stdout=sp.PIPE, start_new_session=True,
+                    preexec_fn=lambda: fcntl.ioctl(slave, termios.TIOCSCTTY, 0))
+    for keys in *LINES[:2], b"\4", *LINES[2:]:
+        os.write(master, keys)
+        want = keys.replace(b"\4", b"end\n")
+        expect(read(command.stdout.fileno(), len(want)), want)
+    os.write(master, b"\4")
+    expect(read(command.stdout.fileno(), 1), b"")
+    finish(command)
+    os.close(master)
+    os.close(slave)
+
+
+def descendant():
+    """The command also leaves most of its input for the next reader."""
+    with tempfile.TemporaryFile(buffering=0) as f:
+        os.pwrite(f.fileno(), b"".join(LINES) * 999, 0)
+        command = start("read l; echo a; (while kill -0 $$; do sleep 0.01; done; sleep 0.1; seq 3) 2>&- &",
+                        stdin=f, stdout=sp.PIPE)
+        finish(command)
+        expect(f.tell(), len(LINES[0]))
+        expect(read(command.stdout.fileno(), 99), b"a\n1\n2\n3\n")
+
+
+def unplaced():
+    command = start(f"mkdir /run/ran.{os.urandom(8).hex()} && cat", "-l", stdin=sp.PIPE, stdout=sp.PIPE)
+    expect(command.communicate(LINES[0], TIMEOUT)[0], LINES[0])
+    finish(command)
+
+
+def signals(limit=1000):
+    """The command counts real-time signals. With a low limit, rexecd has to hold some of them."""
+    command = start(f"""exec prlimit --sigpending={limit} /usr/bin/python3 -Suc 'from _signal import *
+pthread_sigmask(SIG_BLOCK, [40, 41]); print(); input()
+while sigwait([40, 41]) == 40: print(end="x")
+raise SystemExit(7)'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
+    expect(read(command.stdout.fileno(), 1), b"\n")
+    os.kill(command.pid, 40)
+    for number in 40, 40, 40, 41:
+        expect(libc.sigqueue(command.pid, number, None), 0)
+    expect(command.communicate(b"\n", TIMEOUT)[0], b"xxxx")
+    finish(command)
+
+
+# Each case has the calls, by node, in which it must always be interrupted. Further rounds choose among all calls.
+CASES = {
+    "file": (file, {1: ["write-line"]}),
+    "pipe": (pipe, {1: ["write-line"]}),
+    "tcp": (tcp, {1: ["read-line"]}),
+    "packets": (packets, {1: ["read-line", "write-line"]}),
+    "typing": (typing, {1: ["read-line", "read-tty"], 2: ["write-line", "write-tty"]}),
+    "descendant": (descendant, {1: ["memfd_create", "connect", "lseek-file", "splice-pipe"]}),
+    "unplaced": (unplaced, {2: ["recvmsg"]}),
+    "unplaced-tty": (lambda: typing("-l"), {2: ["recvmsg"]}),
+    "signals": (signals, {2: ["queue"]}),
+    "held-signals": (lambda: signals(2), {2: ["queue"]}),
+}
+
+
+def driver(seed, rounds, pattern):
+    random.seed(seed)
+    killers, failures = crashpoints.Killers(), 0
+    for name, (case, points) in CASES.items():
+        if not re.search(pattern, name):
+            continue
+
+        def checked():
+            nonlocal failures
+            try:
+                case()
+            except (AssertionError, OSError, sp.TimeoutExpired) as e:
+                failures += 1
+                print("FAILED:", repr(e))
+
+        def play(*point):
+            print(name, end=": ")
+            calls = killers.during(checked, *point)
+            crashpoints.command()  # waits for the restart
+            if calls["killed"]:
+                killers.kills += 1
+                killers.ask(point[0], "restart")
+                crashpoints.command()
+            return calls
+
+        for victim, names in points.items():
+            calls = play(victim, "none", 1)
+            for call in names:
+                assert calls[call], f"no {call} in {calls}"
+                play(victim, call, calls[call])
+            for call in random.choices(sorted(calls), k=rounds):
+                play(victim, call, random.randint(1, calls[call]))
+    print(f"survived {killers.kills} crashes")
+    sys.exit(failures > 0)
+
+
+if sys.argv[1] == "killer":
+    crashpoints.call_name = call_name
+    crashpoints.killer(int(sys.argv[2]))
+else:
+    driver(sys.argv[2], int(sys.argv[3]), sys.argv[4])
