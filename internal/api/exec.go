@@ -75,6 +75,8 @@ type ExecResumption struct {
 	// Forwarder tells that the caller is another process than the one that ran the command,
 	// which has ended; it has its outputs.
 	Forwarder bool `json:"heir,omitempty"`
+	// Restarts reports that the forwarder runs in rexecd, so the exit of its process does not end it.
+	Restarts bool `json:"restarts,omitempty"`
 }
 
 // ExecRevoke is the method by which rexecd revokes the token of a killed caller. It succeeds once the command neither

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/test/harness"
 )
 
@@ -35,4 +36,19 @@ func TestRexecdKilledInCalls(t *testing.T) {
 	if !regexp.MustCompile(`survived [1-9]\d* crashes\nstatus 0`).MatchString(out) {
 		t.Error("a command did not survive")
 	}
+}
+
+// TestRexecdRestartsSlowly: a descendant keeps its output while the home node has no rexecd for longer than its own
+// node takes to ask whether the reader still exists.
+func TestRexecdRestartsSlowly(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	c.StartJob(1, "job", `[ "$(onnode 2 sh -c '(sleep 9010; echo late) 2>&- &'; touch /run/exited)" = late ]`)
+	c.WaitOutput(1, "ls /run", "exited")
+	c.WaitProcesses(2, "sleep 9010", 1)
+	// The successor cannot connect while the node daemon's socket has another name.
+	c.Must(1, "sh", "-c", `mv $0 $0.away; kill -9 $(pgrep -P 1 -xf 'ssi rexecd'); sleep 5; mv $0.away $0`,
+		api.Socket)
+	c.Must(2, "pkill", "-xf", "sleep 9010")
+	c.WaitJob(1, "job")
 }

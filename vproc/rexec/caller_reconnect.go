@@ -72,7 +72,7 @@ func (c *caller) resume(ctx context.Context, stream *resume.Stream) error {
 	if c.opened.Load() {
 		method, params = api.ExecResume,
 			&api.ExecResumption{Node: c.opts.Node, Token: c.request.Token, Received: stream.Received(),
-				Forwarder: c.forwarder}
+				Forwarder: c.forwarder, Restarts: c.forwarder && c.saved != nil}
 	}
 	conn, _, err := c.upgrade(ctx, method, params)
 	if err != nil {

@@ -138,8 +138,8 @@ func (d *Daemon) Close() {
 	_ = d.sessions.history.Close()
 }
 
-// PrepareExit must be called before the process exits without Close. It stops the writes that the next rexecd could
-// not complete, and waits briefly for those in progress. The caller of a slower write ends with an error.
+// PrepareExit must be called before the process exits without Close. It stops the transfers whose results would be
+// lost, and waits briefly for those in progress; see persist.CallerConfig.
 func (d *Daemon) PrepareExit() {
 	stopped := make(chan struct{})
 	go func() { // ends with the process

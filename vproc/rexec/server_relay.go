@@ -99,6 +99,9 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	}
 	defer s.leave(r, &s.relays)
 	b, err := protocol.NewSession(call, in.Token)
+	if in.Forwarder && in.Restarts {
+		b, err = protocol.NodeSession(in.Token)
+	}
 	if err != nil {
 		return errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 	}

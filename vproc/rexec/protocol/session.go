@@ -42,6 +42,17 @@ func NewSession(call *api.Call, token []byte) (b Session, err error) {
 	return b, err
 }
 
+// NodeSession returns a Session whose caller exists for as long as this node runs: PID 1.
+func NodeSession(token []byte) (Session, error) {
+	pidfd, err := unix.PidfdOpen(1, 0)
+	if err != nil {
+		return Session{}, err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	inode, err := sys.Inode(pidfd)
+	return Session{Token: [TokenSize]byte(token), Caller: 1, Inode: inode}, err
+}
+
 const sessionSize = TokenSize + 4 + 8
 
 // ResumeRequest is the payload of KindResume. Received is the number of stream bytes that the caller already has.
