@@ -46,7 +46,7 @@ type Worker struct {
 
 func address[T any](p *T) uint64 { return uint64(uintptr(unsafe.Pointer(p))) }
 
-// StartWorker starts a Worker for fd with the credentials of this thread, which must be permitted CAP_SYS_PTRACE. Until
+// StartWorker starts a Worker for fd with the credentials of this thread, which must permit CAP_SYS_PTRACE. Until
 // it exits, the Worker holds a shared POSIX lock on byte lockAt of lockFD; see AwaitWorkers.
 func StartWorker(fd, lockFD int, lockAt int64) (*Worker, error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -143,7 +143,7 @@ func (w *Worker) Close() {
 	runtime.KeepAlive(w)
 }
 
-// awaitWorker waits until a process has exited or socket, which may be -1, is readable. It continues a stopped process.
+// awaitWorker waits until a process has exited or socket, which may be -1, is readable. It undoes any SIGSTOP.
 func awaitWorker(pidfd, socket int) error {
 	const continueInterval = 1000 // milliseconds
 	fds := []unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}, {Fd: int32(socket), Events: unix.POLLIN}}

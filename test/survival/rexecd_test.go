@@ -71,7 +71,7 @@ func TestRexecdKilled(t *testing.T) {
 	c.WaitOutput(1, "cat /run/exit /run/eof", "a\na")
 	c.WaitProcesses(2, "sleep 9004", 2)
 	c.WaitOutput(1, "cat /srv/paused; echo end", strings.Repeat("\n", len(jobs))+"end")
-	c.Must(2, "sh", "-c", "P=$(pgrep -xf 'ssi rexecd'); kill -TERM $P; while kill -0 $P; do sleep 0.01; done")
+	c.Must(2, "sh", "-c", "P=$(pgrep -P 1 -xf 'ssi rexecd'); kill -TERM $P; while kill -0 $P; do sleep 0.01; done")
 	c.Script(1, "onnode 2 true")
 
 	c.StopDaemon(2, "rexecd") // one command exits unnoticed, and the child of another closes its output

@@ -14,8 +14,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// Recorder stores a connection where the client's successor finds it, and takes ownership of the file. The result shows
-// the successor whether the request was sent: its last byte is sent with that Mmsg.
+// Recorder stores a connection where the client's successor finds it, and takes ownership of the file. The result
+// shows the successor whether the request was sent: its last byte is sent with that Mmsg.
 type Recorder = func(conn *os.File) *sys.Mmsg
 
 // exchangeRecorded makes the last request on the connection, and leaves the reply there.

@@ -271,7 +271,7 @@ func (c *Caller) Handled(change func(*protocol.Progress)) {
 			s.resultSize += copy(s.result[s.resultSize:], c.mem[frameAt:][:s.frameSize])
 		}
 		s.migration.noteHandled(c.mem[frameAt:][:s.frameSize], c.mem[returnedAt:])
-		s.frameSize = 0
+		s.frameSize, s.transfers[writing].discard = 0, true
 		change(&s.Progress)
 	})
 }

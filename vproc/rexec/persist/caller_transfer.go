@@ -36,7 +36,7 @@ const (
 // transfer describes a read or write of a caller's standard stream.
 type transfer struct {
 	method  int
-	discard bool  // it reads data that has already been sent
+	discard bool  // it reads data that has already been sent, or writes that of an earlier frame
 	size    int   // bytes to transfer; not set for byCall or for reading bySplice
 	offset  int64 // of the file before the transfer, unless that is bySplice; -1 if the file has none
 }
@@ -133,8 +133,8 @@ func (c *Caller) Unwritten() int {
 	return max(s.frameSize-protocol.HeadSize-s.written, 0)
 }
 
-// Write is like write(2) for the unwritten data of the current frame. After EINTR the write may continue; the next call
-// then waits for it.
+// Write is like write(2) for the unwritten data of the current frame. After EINTR the write may continue; the next
+// call then waits for it.
 func (c *Caller) Write(fd int) (int, error) {
 	s := c.state()
 	if s.frameSize == 0 || !c.retain() {

@@ -141,7 +141,11 @@ func (c *Caller) awaitWorker(d direction, fd int) (int, error) {
 		return 0, err
 	}
 	ret, lost := c.head.receipts[d].Result()
-	if err != nil || lost && (d != writing || !undo(d, fd, c.state().transfers[d].offset)) {
+	t := c.state().transfers[d]
+	if t.discard { // its frame was skipped after a crash, because the terminal had been hung up
+		ret, lost = sys.NotMade, false
+	}
+	if err != nil || lost && (d != writing || !undo(d, fd, t.offset)) {
 		c.update(func(s *callerState) { s.transfers[d].method, s.Busy = idle, 1 })
 		return 0, ErrUnknown
 	}

@@ -114,6 +114,23 @@ func TestKilledWorkerIsNotEOF(t *testing.T) {
 	}
 }
 
+func TestSkippedWriteDoesNotCountForNextFrame(t *testing.T) {
+	c := callerWithWorkers(t)
+	r, w := pipe(t)
+	c.Received(protocol.Frame(protocol.KindTTYOutput, 'a'))
+	c.update(func(s *callerState) { s.transfers[writing] = transfer{method: byWorker} })
+	testkit.Must(t, c.head.receipts[writing].Make(new(sys.WriteCall(int(w.Fd()), []byte("a")))))
+	c.Handled(func(*protocol.Progress) {})
+	for c.Received(protocol.Frame(protocol.KindStdout, 'b')); c.Unwritten() > 0; {
+		if _, err := c.Write(int(w.Fd())); !errors.Is(err, unix.EINTR) {
+			testkit.Must(t, err)
+		}
+	}
+	if n := sys.Unread(int(r.Fd())); n != 2 {
+		t.Errorf("%d bytes were written", n)
+	}
+}
+
 func TestIdleWorkerExits(t *testing.T) {
 	c := callerWithWorkers(t)
 	r, w := packetPair(t)
