@@ -152,6 +152,16 @@ func TestWriteToFileIsNotGuessed(t *testing.T) {
 	}
 }
 
+// writeFrame writes the data of the current frame. Any signal can interrupt the wait for a worker.
+func writeFrame(c *Caller, fd int) error {
+	for c.Unwritten() > 0 {
+		if _, err := c.Write(fd); err != nil && err != unix.EINTR {
+			return err
+		}
+	}
+	return nil
+}
+
 // A program may wait for a command before it reads the output, if that fits in a pipe.
 func TestShortLinesDoNotFillPipe(t *testing.T) {
 	c := createCaller(t, &protocol.Progress{})
@@ -162,7 +172,7 @@ func TestShortLinesDoNotFillPipe(t *testing.T) {
 	testkit.Must(t, unix.SetNonblock(fd, true))
 	for line := range 4097 { // the last one does not fit
 		c.Received(protocol.Frame(protocol.KindStdout, []byte("a 16-byte line.\n")...))
-		if _, err := c.Write(fd); (err == unix.EAGAIN) != (line == 4096) {
+		if err := writeFrame(c, fd); (err == unix.EAGAIN) != (line == 4096) {
 			t.Fatalf("line %d: %v", line, err)
 		}
 		c.Handled(func(*protocol.Progress) {})

@@ -121,11 +121,8 @@ func TestSkippedWriteDoesNotCountForNextFrame(t *testing.T) {
 	c.update(func(s *callerState) { s.transfers[writing] = transfer{method: byWorker} })
 	testkit.Must(t, c.head.receipts[writing].Make(new(sys.WriteCall(int(w.Fd()), []byte("a")))))
 	c.Handled(func(*protocol.Progress) {})
-	for c.Received(protocol.Frame(protocol.KindStdout, 'b')); c.Unwritten() > 0; {
-		if _, err := c.Write(int(w.Fd())); !errors.Is(err, unix.EINTR) {
-			testkit.Must(t, err)
-		}
-	}
+	c.Received(protocol.Frame(protocol.KindStdout, 'b'))
+	testkit.Must(t, writeFrame(c, int(w.Fd())))
 	if n := sys.Unread(int(r.Fd())); n != 2 {
 		t.Errorf("%d bytes were written", n)
 	}
@@ -135,11 +132,7 @@ func TestIdleWorkerExits(t *testing.T) {
 	c := callerWithWorkers(t)
 	r, w := packetPair(t)
 	c.Received(protocol.Frame(protocol.KindStdout, 'a'))
-	for c.Unwritten() > 0 {
-		if _, err := c.Write(int(w.Fd())); !errors.Is(err, unix.EINTR) {
-			testkit.Must(t, err)
-		}
-	}
+	testkit.Must(t, writeFrame(c, int(w.Fd())))
 	_ = w.Close()
 	testkit.Eventually(t, "a hangup", func() bool { return sys.Events(int(r.Fd()), 0)&unix.POLLHUP != 0 })
 }
