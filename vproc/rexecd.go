@@ -27,6 +27,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		log.Error("rexecd failed", "err", err)
 		return 1
 	}
+	sys.ReserveLowDescriptors()
 	retired := keeper.Retired()
 	keep, err := keeper.Open(log, nil)
 	if err != nil {

@@ -46,6 +46,15 @@ type Worker struct {
 
 func address[T any](p *T) uint64 { return uint64(uintptr(unsafe.Pointer(p))) }
 
+// ReserveLowDescriptors permanently occupies the descriptors that a starting Worker copies and closes
+// (NR_OPEN_DEFAULT in dup_fd of fs/file.c). Closing a user's file among them could wait for its server.
+func ReserveLowDescriptors() {
+	const copied = 64
+	for fd := 0; fd >= 0 && fd < copied-1; {
+		fd, _ = unix.Eventfd(0, unix.EFD_CLOEXEC)
+	}
+}
+
 // StartWorker starts a Worker for fd with the credentials of this thread, which must permit CAP_SYS_PTRACE. Until
 // it exits, the Worker holds a shared POSIX lock on byte lockAt of lockFD; see AwaitWorkers.
 func StartWorker(fd, lockFD int, lockAt int64) (*Worker, error) {

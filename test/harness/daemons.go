@@ -82,10 +82,12 @@ func (c *Cluster) NodeDaemon(n id.Node) (pid string, memory, files int) {
 // KillDaemon kills a daemon of node n and waits until it has restarted.
 func (c *Cluster) KillDaemon(n id.Node, role string) {
 	c.T.Helper()
-	before := strings.TrimSpace(c.Must(n, "pgrep", "-P", "1", "-xf", "ssi "+role))
+	// A helper of an earlier daemon has the same parent and command line.
+	find := `for p in $(pgrep -P 1 -xf "ssi $0"); do grep -qsvx ssi-stream /proc/$p/comm && exec echo $p; done; exit 1`
+	before := strings.TrimSpace(c.Must(n, "sh", "-c", find, role))
 	c.Must(n, "kill", "-9", before)
 	testkit.Eventually(c.T, "a new "+role, func() bool {
-		out, status := c.Try(n, "pgrep", "-P", "1", "-xf", "ssi "+role)
+		out, status := c.Try(n, "sh", "-c", find, role)
 		return status == 0 && strings.TrimSpace(out) != before
 	})
 }

@@ -33,7 +33,8 @@ REQUESTS = {7: "cont", 17: "detach", 24: "syscall", 0x4200: "setoptions", 0x4205
 
 def find_rexecd(other_than=None):
     while True:
-        found = subprocess.run(["pgrep", "-P", "1", "-xf", "ssi rexecd"], capture_output=True).stdout.split()
+        found = subprocess.run(["pgrep", "-P", "1", "-lxf", "ssi rexecd"], capture_output=True).stdout.splitlines()
+        found = [line.split()[0] for line in found if b"ssi-stream" not in line]
         if found and int(found[0]) != other_than:
             return int(found[0])
         time.sleep(0.02)

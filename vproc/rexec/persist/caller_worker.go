@@ -47,9 +47,7 @@ func (ws *workerSet) acquire(key workerKey, journal int) *worker {
 			return nil
 		}
 		w = &worker{Worker: process, key: key}
-		w.idle = time.AfterFunc(workerIdle, func() {
-			ws.stop(func(other *worker) bool { return other == w && ws.busy[key.direction] != w })
-		})
+		w.idle = time.AfterFunc(workerIdle, func() { ws.stopIdle(w) })
 		if ws.all == nil {
 			ws.all = map[workerKey]*worker{}
 		}
@@ -76,6 +74,18 @@ func (ws *workerSet) wait(d direction, journal int) error {
 		w.idle.Reset(workerIdle)
 	}
 	return nil
+}
+
+// stopIdle ends a worker unless it is in use. Its exit can wait for a file server, so ws.mu is not held.
+func (ws *workerSet) stopIdle(w *worker) {
+	ws.mu.Lock()
+	idle := ws.all[w.key] == w && ws.busy[w.key.direction] != w
+	if idle {
+		delete(ws.all, w.key)
+	}
+	if ws.mu.Unlock(); idle {
+		w.Close()
+	}
 }
 
 // stop ends the workers that match. It calls match with ws.mu held.

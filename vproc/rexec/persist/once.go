@@ -72,7 +72,7 @@ func (j *Journal) once(index int, number uint64) Once {
 		if err == nil {
 			err = last.receipt.Deputize(who, &call)
 		}
-		if err != nil && who.Self {
+		if ret, lost := last.receipt.Result(); err != nil && who.Self && ret == sys.NotMade && !lost {
 			err = last.receipt.Make(&call)
 		}
 		return resultOf(&call, err)
