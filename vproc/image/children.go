@@ -59,6 +59,9 @@ func (r *Restorer) checkZombies() error {
 // makeZombies gives it the children that have ended, unless it has them.
 func (r *Restorer) makeZombies() error {
 	for _, c := range r.Children {
+		if err := r.removeUnfinished(c); err != nil {
+			return err
+		}
 		if _, has := proc.RelativesOf(c.Pid); !has && c.Status != nil {
 			if err := r.p.Zombie(r.ctx, int(c.Pid), unix.WaitStatus(*c.Status)); err != nil {
 				return err
@@ -66,4 +69,17 @@ func (r *Restorer) makeZombies() error {
 		}
 	}
 	return nil
+}
+
+// removeUnfinished kills and reaps a child that an interrupted makeZombies has left alive.
+func (r *Restorer) removeUnfinished(c *Child) error {
+	if !r.repeats || c.Status == nil {
+		return nil
+	}
+	if own, _ := proc.RelativesOf(c.Pid); int(own.Parent) != r.p.PID || own.State == 'Z' {
+		return nil
+	}
+	_ = unix.Kill(int(c.Pid), unix.SIGKILL) // only its frozen parent can reap it
+	_, err := r.p.Main().Call("", unix.SYS_WAIT4, c.Pid, 0, 0, 0)
+	return err
 }

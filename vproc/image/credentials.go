@@ -66,40 +66,37 @@ func (s *Snapshot) takeCredentials() error {
 	return nil
 }
 
-// setCredentials has each thread give up those of root; see capabilities(7).
-func (r *Restorer) setCredentials() error {
-	if err := r.setFilters(); err != nil {
-		return err
-	}
-	const what, noSetuidFixup = "set its credentials", 1 << 2
-	c, own, bounding := r.Credentials, sys.PermittedCaps(), sys.BoundingCaps()
-	var groups []uint32
+func (c *Credentials) supplementary() (groups []uint32) {
 	for _, g := range c.Groups[4:] {
 		groups = append(groups, uint32(g))
 	}
+	return groups
+}
+
+func (c *Credentials) capset(b *inject.Batch, what string, effective, permitted uint64) {
+	b.Call(what, unix.SYS_CAPSET, b.Words(unix.LINUX_CAPABILITY_VERSION_3), inject.Bytes([]uint32{
+		uint32(effective), uint32(permitted), uint32(c.Inheritable),
+		uint32(effective >> 32), uint32(permitted >> 32), uint32(c.Inheritable >> 32)}))
+}
+
+// setCredentials has each thread give up those of root, except for sealCaps; see capabilities(7).
+func (r *Restorer) setCredentials() error {
+	const what, noSetuidFixup = "set its credentials", 1 << 2
+	c, own, groups := r.Credentials, sys.PermittedCaps(), r.Credentials.supplementary()
 	for i, t := range r.Threads {
 		var b inject.Batch
-		capset := func(effective, permitted uint64) {
-			b.Call(what, unix.SYS_CAPSET, b.Words(unix.LINUX_CAPABILITY_VERSION_3), inject.Bytes([]uint32{
-				uint32(effective), uint32(permitted), uint32(c.Inheritable),
-				uint32(effective >> 32), uint32(permitted >> 32), uint32(c.Inheritable >> 32)}))
-		}
 		b.Call(what, unix.SYS_PRCTL, unix.PR_SET_SECUREBITS, noSetuidFixup)
 		b.Call(what, unix.SYS_SETGROUPS, len(groups), inject.Bytes(groups))
 		b.Call(what, unix.SYS_SETRESGID, c.Groups[0], c.Groups[1], c.Groups[2])
 		b.Call(what, unix.SYS_SETRESUID, c.Users[0], c.Users[1], c.Users[2])
 		b.Try(unix.SYS_SETFSGID, c.Groups[3])
 		b.Try(unix.SYS_SETFSUID, c.Users[3])
-		capset(own, own)
+		c.capset(&b, what, own, own)
 		for n := range bits(c.Ambient) {
 			b.Call(what, unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, n)
 		}
-		for n := range bits(bounding &^ c.Bounding) {
-			b.Call(what, unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
-		}
-		b.Call(what, unix.SYS_PRCTL, unix.PR_SET_SECUREBITS, t.Securebits)
-		capset(c.Effective, c.Permitted)
-		putSettings(&b, t.Settings) // a change of the user would reset some
+		c.capset(&b, what, c.Effective, c.Permitted|sealCaps())
+		putSettings(&b, t.Settings, false) // a change of the user would reset some
 		if err := r.p.Threads[i].Hurry(&b); err != nil {
 			return err
 		}

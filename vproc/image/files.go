@@ -251,7 +251,9 @@ func (r *Restorer) finishFiles() error {
 			b.Call("close", unix.SYS_CLOSE, f.first())
 		}
 	}
-	b.Call(fmt.Sprintf("enter its working directory %s", r.Directory), unix.SYS_CHDIR, string(r.Directory))
+	if r.entered == nil || r.entered.Err() != nil {
+		b.Call(fmt.Sprintf("enter its working directory %s", r.Directory), unix.SYS_CHDIR, string(r.Directory))
+	}
 	return r.p.Main().Hurry(&b)
 }
 

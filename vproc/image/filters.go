@@ -136,22 +136,23 @@ func (r *Restorer) checkFilters() error {
 	return nil
 }
 
-// setFilters must come while it is root's: a process may have given up the right to install one. They judge nothing as
-// long as it is traced.
+// setFilters installs the missing filters. It needs sealCaps: a process may have given up the right to install one.
+// They judge nothing as long as it is traced.
 func (r *Restorer) setFilters() error {
 	if !r.filtered() {
 		return nil
 	}
-	has, err := filtersOf(r.p.PID, r.move != nil)
-	if err != nil {
-		return err
-	}
 	install := func(to *inject.Thread, flags int, filters [][]byte) error {
-		for _, filter := range filters {
+		has, err := filtersOf(to.TID, r.move != nil)
+		if err != nil {
+			return err
+		}
+		for _, filter := range filters[present(has, filters):] {
 			var b inject.Batch
+			r.Credentials.raise(&b)
 			c := b.Call("install a seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags,
 				b.Words(len(filter)/instructionSize, filter))
-			if err := to.Hurry(&b); err != nil {
+			if err := to.Run(&b); err != nil {
 				return err
 			}
 			if c.Value != 0 {
@@ -160,9 +161,16 @@ func (r *Restorer) setFilters() error {
 		}
 		return nil
 	}
-	common := r.commonFilters()
-	if err := install(r.p.Main(), unix.SECCOMP_FILTER_FLAG_TSYNC, common[alike(has, common):]); err != nil {
+	if err := install(r.p.Main(), unix.SECCOMP_FILTER_FLAG_TSYNC, r.commonFilters()); err != nil {
 		return err
 	}
-	return r.eachThread(func(t *Thread, to *inject.Thread) error { return install(to, 0, t.Filters[len(common):]) })
+	return r.eachThread(func(t *Thread, to *inject.Thread) error { return install(to, 0, t.Filters) })
+}
+
+// present returns how many of the wanted filters a thread has. It may have inherited other filters before them.
+func present(has, want [][]byte) (n int) {
+	for i := range has {
+		n = max(n, alike(has[i:], want))
+	}
+	return n
 }

@@ -126,6 +126,10 @@ func (r *Restorer) findInodes() error {
 	var missing Missing
 	for i, in := range r.Inodes {
 		n := uint32(i + 1)
+		if fd, has := r.inherited[n]; has {
+			r.found = append(r.found, fd)
+			continue
+		}
 		fd, err := r.find(in)
 		switch {
 		case in.Object != "":
@@ -134,11 +138,11 @@ func (r *Restorer) findInodes() error {
 			fd, err = r.findAliased(in)
 		case err == nil:
 		case in.Described:
-			fd, err = r.common(commonKey{true, in.Common})
+			fd, err = r.common(CommonKey{true, in.Common})
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
 			if r.carried[n] = true; err == nil && in.Common != 0 {
-				err = r.offer(commonKey{true, in.Common}, fd)
+				err = r.offer(CommonKey{true, in.Common}, fd)
 			}
 		case r.move != nil && !in.Mapped && !in.Watched &&
 			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
@@ -170,7 +174,7 @@ func (r *Restorer) tellLacks() error {
 }
 
 func (r *Restorer) findDirectory() error {
-	if strings.HasPrefix(string(r.Directory), "/proc/") { // the process looks itself: see isOfKernel
+	if r.directory >= 0 || strings.HasPrefix(string(r.Directory), "/proc/") { // see isOfKernel
 		return nil
 	}
 	if _, err := r.look(r.Directory); err != nil {
@@ -188,7 +192,7 @@ func (r *Restorer) look(name []byte) (int, error) {
 
 // find looks for the same inode, or for one that is as good for who only reads it.
 func (r *Restorer) find(in *Inode) (int, error) {
-	if in.Unlinked || in.Object != "" || in.Alias != "" {
+	if in.Unlinked || in.Object != "" || in.Alias != "" || r.repeats {
 		return -1, unix.ENOENT
 	}
 	fd, err := r.look(in.Path)

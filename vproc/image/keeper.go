@@ -3,7 +3,6 @@ package image
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -95,14 +94,6 @@ func loopedOf(r *Restorer, f *File) (int, error) {
 }
 
 func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }
-
-// NeedsKeeper reports whether the process has sockets, pipes or files that work only while a Keeper serves them.
-// It ignores those for whose description from the Keeper exempt returns true.
-func (p *Process) NeedsKeeper(exempt func(description []byte) bool) bool {
-	return slices.ContainsFunc(p.Files, func(f *File) bool {
-		return isKept(f) && !exempt(f.Data)
-	})
-}
 
 func isKept(f *File) bool {
 	return f.Kind == kindSteered || f.Kind == kindLooped || f.Kind == kindServed

@@ -83,7 +83,7 @@ func (s *Snapshot) LetGo() {
 // reserveLocks keeps them for the process.
 func (r *Restorer) reserveLocks(pid int) error {
 	for _, f := range r.Files {
-		if !f.hasMovingLocks() || r.DryRun || r.Provisional {
+		if !f.hasMovingLocks() || r.DryRun || r.Provisional || r.repeats {
 			continue
 		}
 		if f.Inode == 0 {

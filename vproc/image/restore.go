@@ -38,6 +38,11 @@ type Restorer struct {
 	spool    *os.File // see Spool
 	reserved [][]byte // huge pages
 	locks    []int    // those of opened that have reservations
+
+	directory int            // the working directory, or -1; see Hold
+	entered   *inject.Call   // fchdir(2) to that directory
+	repeats   bool           // move is a Repeater
+	inherited map[uint32]int // its descriptors for Inodes
 }
 
 // Move is the node that a process comes from, and what keeps its files alive here.
@@ -65,7 +70,8 @@ func IdleProgram(name string) (f *os.File, path string, err error) {
 // machines have. Without move it is restarted, and lacks the unlinked inodes only.
 func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, error) {
 	r := &Restorer{Process: in.Process, move: move, ctx: ctx, in: in, carried: map[uint32]bool{},
-		reopened: newReopened()}
+		reopened: newReopened(), directory: -1}
+	r.inherit()
 	if err := r.findRoot(pid); err != nil {
 		return nil, err
 	}
@@ -116,17 +122,7 @@ func (r *Restorer) Spool() error {
 // Spooled returns the whole image after Spool. It is valid until Close.
 func (r *Restorer) Spooled() *os.File { return r.spool }
 
-// Repeatable reports whether a new Restorer can start over in the same task after an interrupted Restore. It cannot if
-// the process depends on state in the old Restorer, or if Restore has an effect that outlasts execve(2) and adds up.
-func (p *Process) Repeatable() bool {
-	const firstRealTime = 32
-	queued := func(info []byte) bool { return signalOf(info) >= firstRealTime }
-	return len(p.Set) == 0 && !slices.ContainsFunc(p.Files, (*File).hasMovingLocks) &&
-		!slices.ContainsFunc(p.Children, func(c *Child) bool { return c.Status != nil }) &&
-		!slices.ContainsFunc(slices.Concat(p.Pending, p.Threads[0].Pending), queued) && !p.filtered()
-}
-
-// Vacate calls inject.Process.Vacate after Restore.
+// Vacate calls inject.Process.Vacate after Build.
 func (r *Restorer) Vacate() error {
 	i := slices.IndexFunc(r.Areas, func(a *Area) bool { return a.Kernels == "[vdso]" })
 	if i < 0 {
@@ -138,12 +134,20 @@ func (r *Restorer) Vacate() error {
 // Restore makes p the process; it runs after p.Release. After an error p must be killed. Its descriptors 0 to 2 take
 // the place of what the old one shared with others (File.Stream).
 func (r *Restorer) Restore(p *inject.Process) error {
+	if err := r.Build(p); err != nil {
+		return err
+	}
+	return r.Seal()
+}
+
+// Build is the part of Restore before Seal. If it is interrupted, a Repeater can start over after execve(2).
+func (r *Restorer) Build(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
 		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.serveShared, r.setClocks,
 		r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
-		r.finishThreads, r.setSettings, r.finishFiles, r.endReservations, r.setActions, r.setTimers, r.setPending,
+		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setTrapAction,
 		r.setUsage, r.setRegisters,
 	} {
 		if err := step(); err != nil {
@@ -176,6 +180,10 @@ func (r *Restorer) furnish() error {
 		return err
 	}
 	r.enterMounts(&b)
+	if r.directory >= 0 {
+		r.lend(&b, r.directory)
+		r.entered = b.Try(unix.SYS_FCHDIR, 0) // an NFS server may refuse root
+	}
 	if err := r.mapAreas(&b); err != nil {
 		return err
 	}

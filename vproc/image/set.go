@@ -176,12 +176,13 @@ type Member interface {
 // Commons is what those that were restored have made for the others. Its zero value is empty; it must be closed.
 type Commons struct {
 	mu    sync.Mutex // a leaf
-	files map[commonKey]int
+	files map[CommonKey]int
 }
 
-type commonKey struct {
-	inode  bool
-	number uint32
+// CommonKey identifies a file in Commons.
+type CommonKey struct {
+	Inode  bool
+	Number uint32
 }
 
 // Close closes its files.
@@ -202,18 +203,22 @@ func (r *Restorer) commons() (*Commons, error) {
 }
 
 // offer keeps a copy of a descriptor for the others.
-func (r *Restorer) offer(key commonKey, fd int) error {
+func (r *Restorer) offer(key CommonKey, fd int) error {
 	c, err := r.commons()
 	if err != nil {
 		return err
 	}
+	return c.put(key, fd)
+}
+
+func (c *Commons) put(key CommonKey, fd int) (err error) {
 	if fd, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.files == nil {
-		c.files = map[commonKey]int{}
+		c.files = map[CommonKey]int{}
 	}
 	if old, has := c.files[key]; has {
 		_ = unix.Close(old)
@@ -223,7 +228,7 @@ func (r *Restorer) offer(key commonKey, fd int) error {
 }
 
 // common is a copy of what another one has offered.
-func (r *Restorer) common(key commonKey) (int, error) {
+func (r *Restorer) common(key CommonKey) (int, error) {
 	c, err := r.commons()
 	if err != nil {
 		return -1, err
@@ -237,7 +242,7 @@ func (r *Restorer) common(key commonKey) (int, error) {
 	return r.keep(unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0))
 }
 
-func reopenCommon(r *Restorer, f *File) (int, error) { return r.common(commonKey{number: f.Common}) }
+func reopenCommon(r *Restorer, f *File) (int, error) { return r.common(CommonKey{Number: f.Common}) }
 
 // offerFiles is for a process that has all its files.
 func (r *Restorer) offerFiles() error {
@@ -247,7 +252,7 @@ func (r *Restorer) offerFiles() error {
 		}
 		fd, err := r.keep(r.p.File(f.first()))
 		if err == nil {
-			err = r.offer(commonKey{number: f.Common}, fd)
+			err = r.offer(CommonKey{Number: f.Common}, fd)
 		}
 		if err != nil {
 			return fmt.Errorf("descriptor %d: %w", f.first(), err)

@@ -56,9 +56,13 @@ func askSettings(b *inject.Batch, ofThread bool) func() map[int32]uint64 {
 	}
 }
 
-// putSettings adds calls that make these the settings of a new process.
-func putSettings(b *inject.Batch, values map[int32]uint64) {
+// putSettings adds calls that make these the settings of a new process. It adds either those that cannot be
+// undone, or the others.
+func putSettings(b *inject.Batch, values map[int32]uint64, permanent bool) {
 	for _, s := range settings {
+		if permanent != (s.set == unix.PR_SET_NO_NEW_PRIVS || s.set == unix.PR_SET_MDWE) {
+			continue
+		}
 		v, has := values[s.set]
 		if s.set == unix.PR_SET_DUMPABLE && has {
 			b.Call("PR_SET_DUMPABLE", unix.SYS_PRCTL, s.set, v&1) // 2 is for the kernel to say
@@ -114,6 +118,6 @@ func (r *Restorer) setSettings() error {
 	for command := range bits(r.Barriers) {
 		b.Call("membarrier", unix.SYS_MEMBARRIER, 1<<command, 0, 0)
 	}
-	putSettings(&b, r.Settings)
+	putSettings(&b, r.Settings, false)
 	return r.p.Main().Hurry(&b)
 }

@@ -1,7 +1,9 @@
 package image
 
 import (
+	"bytes"
 	"encoding/binary"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -73,20 +75,45 @@ func (r *Restorer) setAction(b *inject.Batch, n unix.Signal) {
 	b.Call("sigaction", unix.SYS_RT_SIGACTION, n, action, 0, maskSize)
 }
 
+func (r *Restorer) setTrapAction() error {
+	var b inject.Batch
+	r.setAction(&b, unix.SIGTRAP)
+	return r.p.Main().Run(&b)
+}
+
+// unqueued returns the signals that an interrupted setPending has not queued.
+func (r *Restorer) unqueued(signals [][]byte, tid int32, shared bool) [][]byte {
+	if !r.repeats {
+		return signals
+	}
+	queued, _ := sys.PendingSignals(int(tid), shared) // fails only if it was killed
+	return subtract(signals, queued)
+}
+
+// subtract returns signals without one match for each of known.
+func subtract(signals, known [][]byte) [][]byte {
+	signals = slices.Clone(signals)
+	for _, k := range known {
+		if i := slices.IndexFunc(signals, func(info []byte) bool { return bytes.Equal(k, info) }); i >= 0 {
+			signals = slices.Delete(signals, i, i+1)
+		}
+	}
+	return signals
+}
+
 // setPending has each thread send itself what waited for it: nobody else may say who the sender was.
 func (r *Restorer) setPending() error {
 	for i, t := range r.Threads {
 		var b inject.Batch
 		if i == 0 {
-			r.setAction(&b, unix.SIGTRAP)
-			for _, info := range r.Pending {
+			for _, info := range r.unqueued(r.Pending, t.Tid, true) {
 				b.Call("queue a signal", unix.SYS_RT_SIGQUEUEINFO, t.Tid, signalOf(info), info)
 			}
 		}
-		for _, info := range t.Pending {
+		for _, info := range r.unqueued(t.Pending, t.Tid, false) {
 			b.Call("queue a signal", unix.SYS_RT_TGSIGQUEUEINFO, r.p.PID, t.Tid, signalOf(info), info)
 		}
-		if err := r.p.Threads[i].Run(&b); err != nil {
+		if err := r.thread(i).Run(&b); err != nil {
 			return err
 		}
 	}

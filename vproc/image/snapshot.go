@@ -135,18 +135,10 @@ func (s *Snapshot) Bound() error {
 }
 
 // Later is the siginfo_t of the signals that have come for the process since it was described.
-func (s *Snapshot) Later() (later [][]byte) {
+func (s *Snapshot) Later() [][]byte {
 	shared, _ := sys.PendingSignals(s.p.PID, true) // it was killed
 	own, _ := sys.PendingSignals(s.p.PID, false)
-	known := slices.Concat(s.Pending, s.Threads[0].Pending)
-	for _, info := range append(shared, own...) {
-		if i := slices.IndexFunc(known, func(k []byte) bool { return bytes.Equal(k, info) }); i >= 0 {
-			known = slices.Delete(known, i, i+1)
-		} else {
-			later = append(later, info)
-		}
-	}
-	return later
+	return subtract(append(shared, own...), slices.Concat(s.Pending, s.Threads[0].Pending))
 }
 
 // Write writes what follows the description: the inodes that are unlinked or that the reader lacks, and the memory.

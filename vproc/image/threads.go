@@ -134,7 +134,7 @@ func (r *Restorer) makeThreads() error {
 
 func (r *Restorer) eachThread(set func(*Thread, *inject.Thread) error) error {
 	for i, t := range r.Threads {
-		if err := set(t, r.p.Threads[i]); err != nil {
+		if err := set(t, r.thread(i)); err != nil {
 			return fmt.Errorf("thread %d: %w", t.Tid, err)
 		}
 	}
@@ -151,15 +151,14 @@ func (t *Thread) setScheduling(to *inject.Thread) error {
 	return to.Hurry(&b)
 }
 
-// finishThreads must come when none is root's any more: by rseq(2) the memory of the program says where a thread goes
-// on.
+// thread returns the restored thread for Threads[i]. A new tracer finds them in another order.
+func (r *Restorer) thread(i int) *inject.Thread {
+	return cmp.Or(r.p.Thread(int(r.Threads[i].Tid)), r.p.Threads[i])
+}
+
 func (r *Restorer) finishThreads() error { return r.eachThread((*Thread).setOwn) }
 
 func (t *Thread) setOwn(to *inject.Thread) error {
-	var rseq inject.Rseq
-	if _, err := binary.Decode(t.Rseq, binary.NativeEndian, &rseq); err != nil {
-		return ErrDamaged
-	}
 	var b inject.Batch
 	b.Call("sigaltstack", unix.SYS_SIGALTSTACK, t.Altstack, 0)
 	b.Call("set_robust_list", unix.SYS_SET_ROBUST_LIST, t.RobustList, robustSize)
@@ -167,9 +166,6 @@ func (t *Thread) setOwn(to *inject.Thread) error {
 	b.Call("PR_SET_NAME", unix.SYS_PRCTL, unix.PR_SET_NAME, string(t.Name))
 	b.Call("personality", unix.SYS_PERSONALITY, t.Personality)
 	b.Try(unix.SYS_IOPRIO_SET, ioOfThread, 0, t.IoPriority) // unless it is one of real time that root gave it
-	if rseq.Address != 0 {
-		b.Call("rseq", unix.SYS_RSEQ, rseq.Address, rseq.Size, 0, rseq.Signature)
-	}
 	return to.Hurry(&b)
 }
 

@@ -76,12 +76,11 @@ func (p *Process) Zombie(ctx context.Context, pid int, ws unix.WaitStatus) error
 	if child.Mask = ^uint64(0); ws.Signaled() {
 		child.Mask = ^(1 << (ws.Signal() - 1))
 	}
-	if err := child.store(); err != nil {
-		return err
-	}
-	if ws.Signaled() {
+	if ws.Signaled() { // first, so that it cannot exit with another status if the tracer dies
 		err = unix.PidfdSendSignal(pidfd, ws.Signal(), nil, 0)
 	}
+	// These fail only after SIGKILL.
+	_, _ = child.tracee().SetMask(child.Mask), child.tracee().SetRegisters(child.Registers)
 	if unix.PtraceDetach(pid) != nil { // by SIGKILL: its tracer hears first
 		_, _ = unix.Wait4(pid, nil, traced, nil)
 	}

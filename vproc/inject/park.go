@@ -78,6 +78,17 @@ func (t *Thread) inTrampoline() bool { return t.Registers.IP-t.p.code < trampoli
 // meaningless.
 func (p *Process) Abandoned() bool { return slices.ContainsFunc(p.Threads, (*Thread).inTrampoline) }
 
+// Spins reports whether an earlier tracer has parked the main thread, and it will make no more calls.
+func (p *Process) Spins() bool { return p.Main().Registers.IP == p.code+spinOffset }
+
+// Leave detaches from the process without changing it. If it is parked, it stays so.
+func (p *Process) Leave() {
+	for _, t := range p.Threads {
+		_ = unix.PtraceDetach(t.TID) // fails only if the process was killed
+	}
+	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
+}
+
 // Recover takes over a process that an earlier tracer has parked. It reports whether all threads were still parked.
 // If not, the program has run, and only Unpark and Release may follow.
 func (p *Process) Recover(s *State) (parked bool) {

@@ -25,6 +25,7 @@
 //	target.go, group_target.go               one process on the target; several
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
 //	recover.go, recover_target.go            finishing a migration after a crash of rexecd
+//	group_commit.go                          finishing the commit of a group after such a crash
 //	pending.go                               waiting for the previous migration of a process
 //	ipc.go                                   SEM_UNDO adjustments and message queue notifications
 //

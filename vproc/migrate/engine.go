@@ -41,8 +41,10 @@ type Engine struct {
 	pages    *pageService
 	groups   map[string]*targetGroup // by image.Process.Set
 
-	shelf       *keeper.Shelf  // nil before Recover
-	interrupted []*interrupted // from Recover until they are resumed
+	shelf, commitShelf, groupShelf *keeper.Shelf // nil before Recover
+
+	interrupted []*interrupted  // from Recover until they are resumed
+	commits     []*storedCommit // likewise
 	pending     map[*pending]bool
 }
 

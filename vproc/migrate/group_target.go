@@ -2,8 +2,12 @@ package migrate
 
 import (
 	"cmp"
+	"encoding/json"
+	"errors"
+	"os"
 	"slices"
 
+	"ssi/internal/keeper"
 	"ssi/vproc/image"
 )
 
@@ -12,17 +16,68 @@ type targetGroup struct {
 	commons   *image.Commons
 	members   []*target // members and restoring are guarded by EngineConfig.Lock
 	restoring int
+	record    *keeper.Record // has commons while members return home; guarded by Commons.Save
+}
+
+// groupsName is the name under which PID 1 keeps each storedGroup.
+const groupsName = "migration-groups"
+
+// storedGroup describes the stored files of a targetGroup. It is stored as JSON.
+type storedGroup struct {
+	Set  []byte
+	Keys []image.CommonKey
+}
+
+// storeCommons stores the files that later members of the group need, and reports whether it has.
+func (t *target) storeCommons() bool {
+	return t.group == nil || t.engine.checkStored(t.group.commons.Save(func(keys []image.CommonKey, fds []int) error {
+		return storeJSON(t.group.record, storedGroup{t.stored.Target.Set, keys}, fds)
+	}))
+}
+
+// recoverGroups loads the groups of the interrupted migrations.
+func (eng *Engine) recoverGroups(keep *keeper.Client) (err error) {
+	var lost error
+	eng.groupShelf, err = keep.Records(groupsName, func(r *keeper.Record, data []byte, files []*os.File) {
+		defer keeper.CloseAll(files)
+		var s storedGroup
+		lost = errors.Join(lost, json.Unmarshal(data, &s))
+		if len(s.Set) == 0 || !eng.anyTarget(func(m *interrupted) bool { return slices.Equal(m.Target.Set, s.Set) }) {
+			r.Drop()
+			return
+		}
+		g := &targetGroup{commons: &image.Commons{}, record: r}
+		eng.groups[string(s.Set)], lost = g, errors.Join(lost, g.commons.Load(s.Keys, descriptors(files...)))
+	})
+	return errors.Join(err, lost)
+}
+
+// awaitEarlierGroup waits for the other members of an earlier migration of the process. It would take the end of an
+// aborted copy of its child for that child's death.
+func (t *target) awaitEarlierGroup(set []byte) {
+	var members []*target
+	same := func(other *target) bool { return other.pid == t.pid }
+	t.engine.c.Lock.Lock()
+	for key, g := range t.engine.groups {
+		if key != string(set) && slices.ContainsFunc(g.members, same) {
+			members = append(members, g.members...)
+		}
+	}
+	t.engine.c.Lock.Unlock()
+	for _, other := range slices.DeleteFunc(members, same) {
+		t.engine.awaitPending(other.pid)
+	}
 }
 
 // join adds t to the group named in its image, if any. leave must be called.
-func (t *target) join(p *image.Process) (leave func()) {
-	runner, key := t.engine, string(p.Set)
+func (t *target) join(set []byte) (leave func()) {
+	runner, key := t.engine, string(set)
 	if t.finished = make(chan struct{}); key == "" {
 		return func() {}
 	}
 	runner.c.Lock.Lock()
 	defer runner.c.Lock.Unlock()
-	c := cmp.Or(runner.groups[key], &targetGroup{commons: &image.Commons{}})
+	c := cmp.Or(runner.groups[key], &targetGroup{commons: &image.Commons{}, record: runner.groupShelf.NewRecord()})
 	t.group, t.predecessors = c, slices.Clone(c.members)
 	runner.groups[key], c.members, c.restoring = c, append(c.members, t), c.restoring+1
 	return func() {
@@ -31,6 +86,7 @@ func (t *target) join(p *image.Process) (leave func()) {
 		defer runner.c.Lock.Unlock()
 		if c.restoring--; c.restoring == 0 {
 			delete(runner.groups, key)
+			c.record.Drop()
 			c.commons.Close()
 		}
 	}

@@ -23,6 +23,8 @@ type Host interface {
 	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
 	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte),
 		err error)
+	// IsIntermediate reports whether a process is an intermediate surrogate, or is about to become one.
+	IsIntermediate(pid int32) bool
 	// IsPlaceholder reports whether a process only holds the PID of a remote process.
 	IsPlaceholder(pid int32) bool
 }
@@ -56,14 +58,13 @@ type Incoming interface {
 
 	// ForwardChildSignals makes signals sent through the process's pidfds reach its remote children.
 	ForwardChildSignals(dump *image.Process) error
-	// Recoverable reports whether the next rexecd could take over the command and its relatives.
-	Recoverable(dump *image.Process) bool
+	// Recoverable reports whether the next rexecd could take over the command.
+	Recoverable() bool
 	// Signal delivers the signal in the payload of a KindInfo frame.
 	Signal(data []byte)
 	// Serve serves the link to the caller after the commit, until the link ends. awaitSignals must block until there
 	// can be no more calls of Signal.
-	// relayed means that this rexecd serves a named Unix datagram socket for it.
-	Serve(relayed bool, awaitSignals func())
+	Serve(awaitSignals func())
 	// Discard cleans up after a failed migration, and waits until the PID is free.
 	Discard()
 	// Close unregisters the command.

@@ -226,19 +226,19 @@ func (t *target) restoreHome(in *image.Reader) error {
 		return err
 	}
 	t.awaitTurn()
-	return t.replaceSurrogate(r.Process, r.Spooled(), nil, func() (*image.Restorer, error) { return r, nil })
+	return t.replaceSurrogate(r.Process, nil, func() (*image.Restorer, error) { return r, nil })
 }
 
 // replaceSurrogate restores a process on its home node and resumes it. streams replace those of a caller that has
 // already ended.
-func (t *target) replaceSurrogate(dump *image.Process, spool *os.File, streams []*os.File,
+func (t *target) replaceSurrogate(dump *image.Process, streams []*os.File,
 	prepare func() (*image.Restorer, error)) error {
 	held, done := t.cmd.ReleaseSurrogate()
 	defer done()
 	if held != nil {
 		streams = held
 	}
-	stored := t.updateRecord(append([]*os.File{spool}, streams...)...)
+	stored := t.updateRecord(streams...)
 	return t.cmd.ReplaceSurrogate(dump.Children, streams, !stored, func(p *inject.Process) error {
 		r, err := prepare()
 		if err == nil {
@@ -262,10 +262,17 @@ func (t *target) restoreCommitted(r *image.Restorer, p *inject.Process, stored b
 	if err := p.Park(false); err != nil {
 		return err
 	}
-	if err := r.Restore(p); err != nil {
+	if err := r.Build(p); err != nil {
 		return err
 	}
-	return t.storeCopy(r, p)
+	if err := t.storeCopy(r, p); err != nil {
+		return err
+	}
+	if err := r.Seal(); err != nil {
+		return err
+	}
+	t.noteSealed(p)
+	return nil
 }
 
 // run resumes the copy after the commit.
@@ -324,29 +331,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 			return g.wrapError(m, err)
 		}
 	}
-	for _, m := range g {
-		if m.lateSignals = m.snapshot.Later(); share || g.mustNotResume(m) {
-			m.p.Bind()
-		}
-	}
-	var left group
-	deepest := func(a, b *source) int { return len(b.lineage) - len(a.lineage) }
-	for i, m := range slices.SortedStableFunc(slices.Values(g), deepest) {
-		failed := g.wrapError(m, m.route.commit(g))
-		switch {
-		case failed == nil:
-			left, m.p = append(left, m), nil
-		case i == 0:
-			g.discardCopies()
-			return failed
-		case share:
-			m.p.End()
-			fallthrough
-		default:
-			err = cmp.Or(err, failed)
-			_ = m.write(frameAbort) // if this fails, the target sends a CommitQuery
-		}
-	}
+	left, err := g.endOriginals(eng, share)
 	for _, m := range left {
 		m.snapshot.LetGo()
 	}
@@ -365,8 +350,33 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 	return err
 }
 
-// mustNotResume reports whether a guest must die if rexecd crashes during the commit. It must if it is not parked, or
-// if it would take the departure of a child for that child's death.
+// endOriginals commits each member, and returns those that have left.
+func (g group) endOriginals(eng *Engine, share bool) (left group, err error) {
+	deepest := func(a, b *source) int { return len(b.lineage) - len(a.lineage) }
+	ordered := group(slices.SortedStableFunc(slices.Values(g), deepest))
+	decision := ordered.storeCommit(eng, share)
+	for _, m := range g {
+		if m.lateSignals = m.snapshot.Later(); decision == nil && (share || g.mustNotResume(m)) {
+			m.p.Bind()
+		}
+	}
+	for i, m := range ordered {
+		failed := g.wrapError(m, m.route.commit(g.has))
+		if err = cmp.Or(err, failed); failed == nil {
+			left, m.p = append(left, m), nil
+		} else if i == 0 {
+			break
+		} else if share {
+			m.p.End()
+		}
+	}
+	decision.Drop()
+	slices.DeleteFunc(slices.Clone(g), func(m *source) bool { return m.p == nil }).discardCopies()
+	return left, err
+}
+
+// mustNotResume reports whether a guest must die if rexecd crashes during a commit that is not stored. It must if it
+// is not parked, or if it would take the departure of a child for that child's death.
 func (g group) mustNotResume(m *source) bool {
 	return m.Guest && (m.record == nil ||
 		slices.ContainsFunc(m.snapshot.Children, func(c *image.Child) bool { return g.has(c.Pid) }))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,18 +41,27 @@ type interrupted struct {
 	done   func()     // see addPending
 }
 
-// store saves a migration, and reports whether the next rexecd will find it.
-func (eng *Engine) store(r *keeper.Record, m *storedMigration, files ...*os.File) bool {
-	data, err := json.Marshal(m)
-	fds := make([]int, len(files))
-	for i, f := range files {
-		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
-	}
+// store saves a part of a migration, and reports whether the next rexecd will find it.
+func (eng *Engine) store(r *keeper.Record, v any, fds ...int) bool {
+	return eng.checkStored(storeJSON(r, v, fds))
+}
+
+func storeJSON(r *keeper.Record, v any, fds []int) error {
+	data, err := json.Marshal(v)
 	if err != nil {
 		r.Drop()
-		return eng.checkStored(err)
+		return err
 	}
-	return eng.checkStored(r.Store(data, fds...))
+	return r.Store(data, fds...)
+}
+
+// descriptors is like os.File.Fd for each file, but leaves its blocking mode unchanged.
+func descriptors(files ...*os.File) []int {
+	fds := slices.Repeat([]int{-1}, len(files))
+	for i, f := range files {
+		_ = sys.Control(f, func(fd int) error { fds[i] = fd; return nil })
+	}
+	return fds
 }
 
 // checkStored logs the failure to store a part of a migration, and reports whether err is nil.
@@ -75,38 +85,61 @@ func (eng *Engine) Recover(keep *keeper.Client) (resume func(), err error) {
 		}
 		eng.interrupted = append(eng.interrupted, m)
 	})
-	err = errors.Join(err, lost, eng.steering.ReportLostGuests(), eng.pages.Recover(keep))
+	err = errors.Join(err, lost, eng.recoverCommits(keep), eng.recoverGroups(keep), eng.steering.ReportLostGuests(),
+		eng.pages.Recover(keep))
 	return func() { eng.resume(sockets) }, err
 }
 
 // Arriving reports whether the command with a session token belongs to an interrupted migration. If so, Host must
 // recover the command without serving it.
 func (eng *Engine) Arriving(token [protocol.TokenSize]byte) bool {
-	for _, m := range eng.interrupted {
-		if m.Target != nil && m.Target.Query.Session.Token == token {
-			return true
-		}
+	return eng.anyTarget(func(m *interrupted) bool { return m.Target.Query.Session.Token == token })
+}
+
+// Restoring is like Arriving for a PID.
+func (eng *Engine) Restoring(pid int32) bool {
+	return eng.anyTarget(func(m *interrupted) bool { return m.Process.Caller == pid })
+}
+
+func (eng *Engine) anyTarget(match func(*interrupted) bool) bool {
+	return slices.ContainsFunc(eng.interrupted, func(m *interrupted) bool { return m.Target != nil && match(m) })
+}
+
+// position returns the index of an arriving process in its group.
+func (m *interrupted) position() int {
+	if m.Target == nil {
+		return 0
 	}
-	return false
+	return slices.Index(m.Target.Members, m.Process.Caller)
 }
 
 // resume starts to finish the interrupted migrations.
 func (eng *Engine) resume(sockets steer.Interrupted) {
+	var commits sync.WaitGroup
+	var tasks []func() // they start when all groups are complete
+	sources := map[int32]*interrupted{}
+	slices.SortFunc(eng.interrupted, func(a, b *interrupted) int { return a.position() - b.position() })
 	for _, m := range eng.interrupted {
-		if pid := int(m.Process.Caller); m.Target == nil {
-			departure := sockets.Departures[pid]
-			delete(sockets.Departures, pid)
-			m.done = eng.addPending(m.Process.Caller, func() {})
-			eng.c.Tasks.Go(func() { eng.finishSource(m, departure) })
+		if pid := m.Process.Caller; m.Target == nil {
+			departure := sockets.Departures[int(pid)]
+			delete(sockets.Departures, int(pid))
+			sources[pid], m.done = m, eng.addPending(pid, func() {})
+			tasks = append(tasks, func() { commits.Wait(); eng.finishSource(m, departure) })
 		} else {
 			key := arrivalKey(m.Target.Query)
 			t := eng.recoverTarget(m, sockets.Arrivals[key])
 			delete(sockets.Arrivals, key)
-			m.done = eng.addPending(t.pid, t.sendQuery)
-			eng.c.Tasks.Go(func() { t.finish(m) })
+			leave, done := t.join(m.Target.Set), eng.addPending(t.pid, t.sendQuery)
+			m.done, tasks = func() { leave(); done() }, append(tasks, func() { t.finish(m) })
 		}
 	}
-	eng.interrupted = nil
+	for _, c := range eng.commits {
+		commits.Go(func() { eng.finishCommit(c, sources) })
+	}
+	for _, task := range append(tasks, commits.Wait) {
+		eng.c.Tasks.Go(task)
+	}
+	eng.interrupted, eng.commits = nil, nil
 	for _, d := range sockets.Departures {
 		d.End(false)
 	}

@@ -18,15 +18,18 @@ import (
 
 // storedTarget is the target's part of a storedMigration. It is stored before the target reports that it is ready.
 //
-// On the home node the restore follows the commit, and a crash makes it start over. Until it is complete, the record
-// also holds the image and, once the surrogate is being replaced, the standard streams.
+// On the home node the restore follows the commit, and a crash before image.Restorer.Seal makes it start over. The
+// record also holds the image, the Held files and, while the surrogate is being replaced, the standard streams.
 type storedTarget struct {
 	Query         CommitQuery
+	Set           []byte   // see image.Process
 	Members       []int32  // see image.Process
 	Notifications [][]byte // see image.Process
 
 	Request *protocol.Request // nil unless this is the home node
 	Lacks   []uint32          // see image.Move
+	Held    image.Held
+	Sealed  bool // the restore is complete, and the record has no files
 }
 
 func arrivalKey(q CommitQuery) string { return string(q.Session.Token[:]) }
@@ -34,18 +37,19 @@ func arrivalKey(q CommitQuery) string { return string(q.Session.Token[:]) }
 // beginRecord stores the sockets of a process that can survive a crash, and reports whether it has.
 func (t *target) beginRecord(dump *image.Process) bool {
 	inode, err := inodeOf(id.PID(t.pid))
-	if err != nil || t.relayed || !t.cmd.Recoverable(dump) || !t.engine.checkStored(t.Store(arrivalKey(t.query))) {
+	if err != nil || !t.cmd.Recoverable() || !t.engine.checkStored(t.Store(arrivalKey(t.query))) {
 		return false
 	}
 	t.record = t.engine.shelf.NewRecord()
 	t.stored = storedMigration{Process: protocol.Session{Caller: t.pid, Inode: inode},
-		Target: &storedTarget{Query: t.query, Members: dump.Members, Notifications: dump.Notifications()}}
+		Target: &storedTarget{Query: t.query, Set: dump.Set, Members: dump.Members,
+			Notifications: dump.Notifications()}}
 	return true
 }
 
 // updateRecord stores t.stored, and reports whether the process can still survive a crash.
-func (t *target) updateRecord(files ...*os.File) bool {
-	if t.record != nil && !t.engine.store(t.record, &t.stored, files...) {
+func (t *target) updateRecord(streams ...*os.File) bool {
+	if t.record != nil && !t.engine.store(t.record, &t.stored, slices.Concat(t.kept, descriptors(streams...))...) {
 		t.record = nil
 	}
 	return t.record != nil
@@ -53,9 +57,14 @@ func (t *target) updateRecord(files ...*os.File) bool {
 
 // storeImage lets the next rexecd restore a process on its home node.
 func (t *target) storeImage(r *image.Restorer) {
-	if r.Repeatable() && t.beginRecord(r.Process) {
-		t.stored.Target.Request, t.stored.Target.Lacks = &t.request, t.lacks
-		t.updateRecord(r.Spooled())
+	if !t.beginRecord(r.Process) {
+		return
+	}
+	s := t.stored.Target
+	held, fds := r.Hold()
+	s.Request, s.Lacks, s.Held, t.kept = &t.request, t.lacks, held, append(descriptors(r.Spooled()), fds...)
+	if t.storeCommons() {
+		t.updateRecord()
 	}
 }
 
@@ -63,6 +72,9 @@ func (t *target) storeImage(r *image.Restorer) {
 func (t *target) storeCopy(r *image.Restorer, p *inject.Process) error {
 	if err := r.Vacate(); err != nil {
 		return err
+	}
+	if t.atHome {
+		t.storeCommons() // a failure harms only later members, and only after a crash
 	}
 	if t.stored.Parked = p.State(); !t.updateRecord() {
 		p.Bind()
@@ -74,18 +86,26 @@ func (t *target) storeCopy(r *image.Restorer, p *inject.Process) error {
 	return p.Unbind()
 }
 
+// noteSealed records that a process may run on its home node.
+func (t *target) noteSealed(p *inject.Process) {
+	if t.stored.Target.Sealed, t.kept = true, nil; !t.updateRecord() {
+		p.Bind()
+	}
+}
+
 // recoverTarget returns the target of an interrupted migration. Its cmd is nil if the command is lost. sockets may be
 // nil.
 func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target {
 	s := m.Target
 	return &target{Arrival: cmp.Or(sockets, eng.steering.Arrive(0)), engine: eng, pid: m.Process.Caller,
 		atHome: s.Request != nil, query: s.Query, record: m.record, stored: m.storedMigration,
-		cmd: eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
+		kept: descriptors(m.files[:min(len(m.files), 1+s.Held.Count())]...),
+		cmd:  eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
 }
 
 // finish completes or aborts an interrupted migration to this node, and then serves the process.
 func (t *target) finish(m *interrupted) {
-	replacing := t.atHome && (m.Parked != nil || len(m.files) > 1) // which follows the commit
+	replacing := t.atHome && (m.Parked != nil || len(m.files) > len(t.kept)) // which follows the commit
 	err := errors.New("its command is lost")
 	if t.cmd != nil {
 		defer t.cmd.Close()
@@ -97,10 +117,10 @@ func (t *target) finish(m *interrupted) {
 	t.engine.log.Info("finished an interrupted migration to this node", "op", "migrate", "pid", t.pid, "err", err)
 	if err == nil {
 		m.finish()
-		t.cmd.Serve(false, func() {})
+		t.cmd.Serve(func() {})
 		return
 	}
-	if replacing || t.cmd == nil && !t.atHome {
+	if replacing || t.cmd == nil && !t.atHome && !t.engine.c.Host.IsIntermediate(t.pid) {
 		m.kill()
 	}
 	if t.cmd != nil {
@@ -118,11 +138,26 @@ func (t *target) complete(m *interrupted) error {
 		}
 		return err
 	}
-	if m.Parked == nil {
-		return t.restoreAgain(m.files[0], m.files[1:])
+	var in *image.Reader
+	var failed error
+	unsealed := t.atHome && !m.Target.Sealed
+	if unsealed {
+		if in, failed = t.storedImage(m); failed != nil {
+			return failed
+		}
+		if t.awaitTurn(); m.Parked == nil {
+			return t.restoreAgain(in, m.files[len(t.kept):])
+		}
 	}
 	t.engine.pages.Resume(t.query.Session.Token)
 	err := t.engine.withParked(m, func(p *inject.Process, parked bool) {
+		if unsealed {
+			if failed = image.Reseal(p, in.Process, storedSource{t}); failed != nil {
+				p.Kill()
+				return
+			}
+			t.noteSealed(p)
+		}
 		if parked {
 			t.engine.resumeIPC(p, m.Target.Notifications)
 		}
@@ -132,35 +167,35 @@ func (t *target) complete(m *interrupted) error {
 		t.End(true)
 		return nil
 	}
-	return err
+	return cmp.Or(err, failed)
+}
+
+func (t *target) storedImage(m *interrupted) (*image.Reader, error) {
+	if len(m.files) <= m.Target.Held.Count() {
+		return nil, errors.New("some of its stored files are lost")
+	}
+	return image.ReadHead(io.NewSectionReader(m.files[0], 0, math.MaxInt64))
 }
 
 // restoreAgain restores a process on its home node from the stored image. streams is empty unless the previous rexecd
 // had begun.
-func (t *target) restoreAgain(spool *os.File, streams []*os.File) error {
-	in, err := image.ReadHead(io.NewSectionReader(spool, 0, math.MaxInt64))
-	if err != nil {
-		return err
-	}
+func (t *target) restoreAgain(in *image.Reader, streams []*os.File) error {
 	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
 	// Prepare requires the thread IDs to be free, so it must follow the execve(2) that ends the earlier attempt.
-	return t.replaceSurrogate(in.Process, spool, streams, func() (*image.Restorer, error) {
+	return t.replaceSurrogate(in.Process, streams, func() (*image.Restorer, error) {
 		return image.Prepare(t.engine.ctx, int(t.pid), in, storedSource{t})
 	})
 }
 
-// storedSource is the image.Move for an image that has already been received.
+// storedSource is the image.Repeater for an image that has already been received.
 type storedSource struct{ *target }
 
 func (s storedSource) CanPull() bool { return slices.Contains(s.stored.Target.Lacks, image.Pulls) }
 
-func (s storedSource) Lacks(inodes []uint32) error {
-	if !slices.Equal(inodes, s.stored.Target.Lacks) {
-		return errors.New("one of its mapped files was replaced while rexecd restarted")
-	}
-	return nil
-}
+func (s storedSource) Lacks([]uint32) error { return nil }
+
+func (s storedSource) Held() (image.Held, []int) { return s.stored.Target.Held, s.kept[1:] }

@@ -23,7 +23,7 @@ type route interface {
 	// dumpCommand dumps the process and returns the command that it will be on the target.
 	dumpCommand(set *image.Set) (*protocol.Request, error)
 	// commit ends the process on this node. On error the process is unchanged.
-	commit(with group) error
+	commit(inGroup func(int32) bool) error
 	// resumeCopy tells the target to run the copy.
 	resumeCopy() error
 	// end finishes the attempt, whatever its outcome.
@@ -53,7 +53,7 @@ func (m *homeRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 }
 
 // commit turns the process into its surrogate. From then on, only the copy can run.
-func (m *homeRoute) commit(group) (err error) {
+func (m *homeRoute) commit(func(int32) bool) (err error) {
 	m.serve, err = m.engine.c.Host.ExecSurrogate(m.p, m.caller,
 		protocol.Progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
 	return err
@@ -169,11 +169,11 @@ func (m *guestRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 	return m.cmd.Request(m.Token)
 }
 
-func (m *guestRoute) commit(with group) error {
+func (m *guestRoute) commit(inGroup func(int32) bool) error {
 	if !m.goesHome() { // they wait in the copy, where a crash of this daemon cannot lose them
 		m.sendLateSignals()
 	}
-	return m.cmd.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
+	return m.cmd.Commit(m.p, m.snapshot.Process, m.To, m.Token, inGroup)
 }
 
 func (m *guestRoute) resumeCopy() error {

@@ -39,12 +39,12 @@ type target struct {
 	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
-	relayed        bool           // see Incoming.Serve
 
 	request protocol.Request
 	lacks   []uint32       // see Lacks
 	record  *keeper.Record // nil if the process cannot survive a crash yet
 	stored  storedMigration
+	kept    []int // the descriptors of record; see storedTarget
 }
 
 // Package image looks for these interfaces at run time.
@@ -94,7 +94,8 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	defer t.listening.Wait()
 	in, err := image.ReadHead(t.stream)
 	if err == nil {
-		leave := t.join(in.Process)
+		t.awaitEarlierGroup(in.Process.Set)
+		leave := t.join(in.Process.Set)
 		err = restore(in)
 		leave()
 	}
@@ -112,7 +113,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	}
 	done()
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
-	t.cmd.Serve(t.relayed, t.listening.Wait)
+	t.cmd.Serve(t.listening.Wait)
 }
 
 // prepare calls image.Prepare. If files are missing here, it asks the source to serve them and tries again.
@@ -122,7 +123,7 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	}
 	r, err := image.Prepare(t.engine.ctx, pid, in, t)
 	missing, is := errors.AsType[*image.Missing](err)
-	if t.relayed = in.Process.NeedsKeeper(steer.SurvivesCrash); !is {
+	if !is {
 		return r, err
 	}
 	// the next operation reports any error

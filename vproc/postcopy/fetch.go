@@ -110,8 +110,7 @@ func (p *Pull) fetchBy(conn net.Conn) error {
 			return err
 		}
 		if answer.At == gone {
-			p.end(fmt.Errorf("node %d no longer has the process's memory", p.From))
-			return nil
+			return p.sourceGone()
 		}
 		if _, err := io.ReadFull(in, room[:answer.size()]); err != nil {
 			return err
@@ -121,6 +120,17 @@ func (p *Pull) fetchBy(conn net.Conn) error {
 			return err
 		}
 	}
+}
+
+// sourceGone ends the pull, unless its migration may have been aborted. The task may then be needed as a surrogate.
+func (p *Pull) sourceGone() error {
+	err := fmt.Errorf("node %d no longer has the process's memory", p.From)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.quiet() {
+		p.end(err)
+	}
+	return err
 }
 
 // connect begins anew with a connection.

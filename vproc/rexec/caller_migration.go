@@ -3,7 +3,9 @@ package rexec
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
+	"io"
 	"os"
 	"sync"
 	"time"
@@ -56,6 +58,8 @@ type migrationState struct {
 
 	home bool // the process is about to replace its surrogate; guarded by caller.wmu
 
+	relinking sync.Mutex // held from the start of an output forwarder until the journal has the new link
+
 	mu sync.Mutex // leaf lock for caller.conn, which changes only while caller.wmu is also held
 }
 
@@ -81,9 +85,8 @@ func (c *caller) handleMigration(data []byte) bool {
 		c.saved.SetPaused(false, 0)
 		c.endPause()
 	default:
-		if ev.Type&eventKeepLink != 0 { // see finishRelink
-			c.self.record(func(p *protocol.Progress) { p.Migrating = true }) // until recordFrame
-		}
+		f.relinking.Lock()
+		defer f.relinking.Unlock()
 		if ev.Type&eventKeepLink != 0 && c.hosted != nil {
 			c.hosted.forwardOldLink()
 		}
@@ -200,6 +203,9 @@ func (c *caller) relink(ev migrationEvent) {
 // the unread input is put back first.
 func (c *caller) connect(stream *resume.Stream, home bool) {
 	f := &c.migration
+	if _, left := unhandledCommit(c.saved); left { // connecting would take the link from its output forwarder
+		return
+	}
 	if home {
 		c.credit.Close()
 		f.in.Stop()
@@ -215,16 +221,48 @@ func (c *caller) connect(stream *resume.Stream, home bool) {
 	})
 }
 
-// finishRelink handles a report of a commit that the previous rexecd has left in the journal. It cannot pass the old
-// link to an output forwarder.
-func (j *journal) finishRelink() {
-	_, frame := j.state.Replay()
-	if len(frame) == 0 || !reportsCommit(protocol.Kind(frame[0]), frame[protocol.HeadSize:]) {
-		return
+// afterRelink delays the work of a new output forwarder, so that its journal exists for as long as finishRelink may
+// look for it.
+func (c *caller) afterRelink(work func()) func() {
+	return func() {
+		c.migration.relinking.Lock()
+		defer work()
+		c.migration.relinking.Unlock()
 	}
-	var ev migrationEvent
-	if wire.Decode(frame[protocol.HeadSize:], &ev); ev.Type&eventKeepLink != 0 {
-		j.record(func(p *protocol.Progress) { p.Migrating = true })
+}
+
+// forwardedLinks returns the session tokens of the previous rexecd's output forwarders.
+func forwardedLinks(keep *keeper.Client) map[[protocol.TokenSize]byte]bool {
+	tokens := map[[protocol.TokenSize]byte]bool{}
+	_ = keep.EachSet(callersName, func(set []*os.File) { // recoverCallers reports errors
+		defer stdio.CloseAll(set...)
+		var p protocol.Progress
+		var c protocol.CallerInfo
+		text := io.NewSectionReader(set[0], 0, protocol.MaxRequest)
+		if binary.Read(text, binary.BigEndian, &p) == nil && json.NewDecoder(text).Decode(&c) == nil && c.Forwarder {
+			tokens[p.Token] = true
+		}
+	})
+	return tokens
+}
+
+// unhandledCommit returns the report of a commit that is waiting in a journal. saved may be nil.
+func unhandledCommit(saved *persist.Caller) (ev migrationEvent, ok bool) {
+	if saved == nil {
+		return ev, false
+	}
+	_, frame := saved.Replay()
+	ok = len(frame) > 0 && reportsCommit(protocol.Kind(frame[0]), frame[protocol.HeadSize:]) &&
+		wire.Decode(frame[protocol.HeadSize:], &ev)
+	return ev, ok
+}
+
+// finishRelink handles a report of a commit that the previous rexecd has left in the journal. If the old link still
+// needs an output forwarder, it leaves the report to handleMigration. forwarded is the result of forwardedLinks.
+func (j *journal) finishRelink(forwarded map[[protocol.TokenSize]byte]bool) {
+	ev, left := unhandledCommit(j.state)
+	if !left || ev.Type&eventKeepLink != 0 && !forwarded[j.state.Progress().Token] {
+		return
 	}
 	j.state.Relink(ev.Node, ev.Token, ev.Type&^eventKeepLink == eventReturned)
 }

@@ -39,7 +39,6 @@ type command struct {
 	locks    reservations
 	journal  *persist.Journal // nil if the next rexecd cannot resume the command; set under handlers.mu
 	startBox *keeper.Box      // see storedStart; nil once the command has started
-	relayed  bool             // it migrated here with a named datagram socket, which ends with rexecd
 	recheck  <-chan time.Time // when to call recoverStop; nil unless the command was recovered
 
 	identity     proc.Place     // the identity taken over from the surrogate, or zero

@@ -78,7 +78,7 @@ func (c *command) warnNoJournal(err error) {
 // createJournal sets c.journal, unless the command needs state that ends with this rexecd.
 func (c *command) createJournal(pid int32, pidfd *os.File, identity proc.Place) {
 	r := c.runner
-	if _, resumable := c.conn.(resumableLink); !resumable || r.store == nil || c.relayed {
+	if _, resumable := c.conn.(resumableLink); !resumable || r.store == nil {
 		return
 	}
 	r.mu.Lock()
@@ -100,24 +100,4 @@ func (c *command) createJournal(pid int32, pidfd *os.File, identity proc.Place) 
 	defer r.mu.Unlock()
 	c.journal = j
 	j.Update(func(s *persist.State) { s.Session = c.req.Session })
-}
-
-// noteArrival prevents the recovery of a parent and its ancestors until done is called. A crash kills the copy of an
-// arriving child, and the parent would take that for the child's exit.
-func (r *commandRunner) noteArrival(parent int32) (done func()) {
-	var journals []*persist.Journal
-	for pid := parent; pid > 1; {
-		if c := r.sessions.placed(pid); c != nil {
-			journals = append(journals, c.journal)
-		}
-		own, _ := proc.RelativesOf(pid)
-		pid = own.Parent
-	}
-	add := func(n int) {
-		for _, j := range journals {
-			j.Update(func(s *persist.State) { s.Arrivals += n })
-		}
-	}
-	add(1)
-	return func() { add(-1) }
 }

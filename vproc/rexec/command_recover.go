@@ -12,6 +12,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/vproc/migrate"
 	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
@@ -27,13 +28,14 @@ var errObstacle = errors.New("its state is incomplete")
 
 // recoverCommands resumes the commands of the previous rexecd that have a usable journal, and hangs up the others.
 // It leaves the commands that are still arriving to migrationHost.Readmit.
-func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifecycle.Token) bool) (err error) {
+func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate.Engine) (err error) {
 	if r.store, err = keeper.NewShelf(); err != nil {
 		return err
 	}
 	locks := r.recoverLocks(keep)
 	commands := r.loadAll(keep, locks)
-	intermediates, orphans := r.intermediates.findInherited(commands), r.procs.recorded(orphanRecord)
+	intermediates := r.intermediates.findInherited(commands, migrations.Restoring)
+	orphans := r.procs.recorded(orphanRecord)
 	var placed []standin.Survivor
 	resumed := map[int32]bool{}
 	keepPlace := func(pid int32) {
@@ -69,18 +71,22 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, arriving func(lifec
 	for _, unclaimed := range locks {
 		r.releaseAfterHangup(unclaimed)
 	}
-	r.resumeAll(commands, intermediates, arriving)
+	r.resumeAll(commands, intermediates, migrations)
 	return nil
 }
 
 // resumeAll starts to serve recovered commands and intermediate surrogates.
 func (r *commandRunner) resumeAll(commands []*command, intermediates map[int32]*intermediate,
-	arriving func(lifecycle.Token) bool) {
+	migrations *migrate.Engine) {
 	for _, c := range commands {
-		if arriving(c.req.Session.Token) {
+		if migrations.Arriving(c.req.Session.Token) {
+			delete(intermediates, c.p.pid)
 			r.nodeLink.setPlaceholder(c.p.pid, c.p.alive())
 			r.procs.attach(c.p)
 			continue
+		}
+		if migrations.Leaving(c.p.pid) {
+			c.migrating.Store(true)
 		}
 		c.restoreProcess()
 		defer r.tasks.Go(c.serveRecovered) // its frames may be for an intermediate surrogate
@@ -90,6 +96,7 @@ func (r *commandRunner) resumeAll(commands []*command, intermediates map[int32]*
 		s.mu.Lock()
 		r.tasks.Go(func() { // it blocks while the guests are frozen
 			defer s.mu.Unlock()
+			r.intermediates.revert(pid)
 			r.intermediates.hold(s, r.intermediates.newSignalForwarder(pid))
 		})
 	}
@@ -240,7 +247,7 @@ func (c *command) serveRecovered() {
 	if c.identity.PID != 0 && c.committed == nil && c.journal.State().Sent == 0 {
 		c.write(protocol.Frame(protocol.KindPlaced))
 	}
-	if c.journal.State().Migrating && c.migrated.Load() == nil {
+	if c.journal.State().Migrating && !c.migrating.Load() {
 		c.announceMu.Lock()
 		c.others.Go(func() { // the write may block
 			defer c.announceMu.Unlock()

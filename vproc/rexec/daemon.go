@@ -165,7 +165,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	if err != nil {
 		d.log.Error("cannot recover all migration state of the previous rexecd", "op", "migrate", "err", err)
 	}
-	if err := d.runner.recoverCommands(keep, d.migrations.Arriving); err != nil {
+	if err := d.runner.recoverCommands(keep, d.migrations); err != nil {
 		return errors.Join(err, l.Close())
 	}
 	if err := d.callers.recoverCallers(keep); err != nil {

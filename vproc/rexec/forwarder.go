@@ -49,7 +49,7 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 	if err == nil {
 		opening, stop := context.WithTimeout(h.host.ctx, startTimeout)
 		defer stop()
-		err = h.host.forwarders.start(opening, j, func(pass func()) { h.host.tasks.Go(pass) })
+		err = h.host.forwarders.start(opening, j, func(pass func()) { h.host.tasks.Go(h.afterRelink(pass)) })
 	}
 	if err != nil {
 		h.host.log.Warn("cannot forward the output of a command's descendants",

@@ -58,6 +58,8 @@ type callerHost struct {
 	programs   *programStore
 
 	byPID map[int32]*hostedCaller
+
+	forwarded map[[protocol.TokenSize]byte]bool // see forwardedLinks; constant after startup
 }
 
 // start runs the caller for a new or recovered surrogate. conn may be nil.
@@ -109,7 +111,7 @@ func (h *hostedCaller) location() (_ id.Node, placed bool) {
 
 // serve returns when the surrogate has ended or is released.
 func (h *hostedCaller) serve(conn net.Conn) (err error) {
-	h.finishRelink()
+	h.finishRelink(h.host.forwarded)
 	stream := h.state.Stream()
 	if conn != nil {
 		_ = stream.Attach(conn, 0) // cannot fail, since nothing was sent

@@ -29,6 +29,7 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 	if js.states, err = keeper.NewShelf(); err != nil {
 		return err
 	}
+	ch.forwarded = forwardedLinks(keep)
 	recovered := make(chan struct{})
 	defer close(recovered)
 	states := map[uint64][]*os.File{} // by the inode of journal.memfd

@@ -31,6 +31,8 @@ type intermediate struct {
 	command *command      // the old command, whose link carries child events; may be nil
 	done    chan struct{} // closed when the surrogate has exited or become the process again
 
+	unsettled atomic.Bool // the previous rexecd has borrowed it, and it is not held yet
+
 	mu sync.Mutex                        // acquired before the locks of Places and of the command
 	p  atomic.Pointer[surrogate.Process] // written under mu; nil while the process is being restored into it
 }
@@ -57,7 +59,7 @@ func (it *intermediateTable) needed(pid int32, leaves func(pid int32) bool) bool
 // home.
 func (it *intermediateTable) parentWaits(parent int32) bool {
 	it.mu.Lock()
-	expected, isIntermediate := it.expected[parent] > 0, it.byPID[parent] != nil
+	expected, isIntermediate := it.expectsLocked(parent), it.byPID[parent] != nil
 	it.mu.Unlock()
 	return expected || protocol.IsClusterPID(parent) && !isIntermediate && !it.c.Places.Stands(parent) &&
 		(!surrogate.Is(int(parent)) || it.isHome(parent))
@@ -88,7 +90,11 @@ func (it *intermediateTable) expect(pid int32) (done func()) {
 func (it *intermediateTable) expects(pid int32) bool {
 	it.mu.Lock()
 	defer it.mu.Unlock()
-	return it.expected[pid] > 0
+	return it.expectsLocked(pid)
+}
+
+func (it *intermediateTable) expectsLocked(pid int32) bool {
+	return it.expected[pid] > 0 || it.byPID[pid] != nil && it.byPID[pid].unsettled.Load()
 }
 
 // dependants returns the live children of a process, except those that only represent remote processes.
@@ -146,6 +152,7 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
 		_, _ = it.procs.records.Put(r.pid, pidfd, record), unix.Close(pidfd)
 	}
+	it.borrowed().Drop(r.pid)
 	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
 	if err != nil {
 		it.log.Warn("cannot hold an intermediate surrogate; local relatives will see the process as killed",
@@ -156,6 +163,7 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	}
 	_ = p.Shed(surrogate.Name) // fails only if the process was killed
 	r.p.Store(p)
+	r.unsettled.Store(false)
 	it.tasks.Go(func() {
 		for it.collect(r, p) {
 			signals.forwardNext(p)

@@ -6,6 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
@@ -16,7 +18,7 @@ import (
 func (r *commandRunner) settleHandover(j *persist.Journal, p *process) error {
 	h := j.State().Handover
 	if h.Intermediate && !h.Committed {
-		if !poll.Until(r.ctx, protocol.GraceTimeout, func() bool { return !mayExecute(p.pid) }) {
+		if !poll.Until(r.ctx, protocol.GraceTimeout, func() bool { return !r.mayExecute(p.pid) }) {
 			_ = p.send(unix.SIGKILL, 0)
 			return errors.New("it may be about to become an intermediate surrogate")
 		}
@@ -35,16 +37,32 @@ func (r *commandRunner) settleHandover(j *persist.Journal, p *process) error {
 	return nil
 }
 
-// mayExecute reports whether a process is running or in execve(2).
-func mayExecute(pid int32) bool {
+// mayExecute reports whether a parked process is in execve(2), or may be about to call it.
+func (r *commandRunner) mayExecute(pid int32) bool {
 	call, _ := proc.ReadSyscall(int(pid)) // fails if it has exited
-	return call.Running || call.Nr == unix.SYS_EXECVE
+	may := call.Running || call.Nr == unix.SYS_EXECVE
+	if call.Running && surrogate.HasOwnFilter(int(pid)) { // see inject.Process.Park
+		_ = sys.OnThread(func() error {
+			p, err := image.Seize(r.ctx, int(pid), nil)
+			if err == nil {
+				may = !p.Spins() && !surrogate.Is(p.PID)
+				p.Leave()
+			}
+			return err
+		})
+	}
+	return may
 }
 
 // findInherited adds the intermediate surrogates of the previous rexecd to the table, and links them to the recovered
-// commands that report their children. hold must be called for each.
-func (it *intermediateTable) findInherited(commands []*command) map[int32]*intermediate {
+// commands that report their children. It includes borrowed tasks. For each, revert and hold must be called, unless a
+// recovered migration is using it.
+func (it *intermediateTable) findInherited(commands []*command, restoring func(int32) bool) map[int32]*intermediate {
 	found := map[int32]*intermediate{}
+	for _, pid := range it.recoverBorrowed(restoring) {
+		found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
+		found[pid].unsettled.Store(true)
+	}
 	add := func(pid int32) {
 		if found[pid] == nil && surrogate.Is(int(pid)) {
 			found[pid] = &intermediate{pid: pid, done: make(chan struct{})}

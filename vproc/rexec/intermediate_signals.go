@@ -40,17 +40,17 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 		return nil
 	}
 	err := sys.OnThread(func() error {
+		if err := cm.intermediates.borrow(child.PID, userIDs{child.User, child.Saved, child.Saved}); err != nil {
+			return err
+		}
 		p, err := image.Seize(cm.ctx, int(child.PID), nil)
 		if err != nil {
 			return err
 		}
-		var b inject.Batch // users must not gain access to the placeholders' control channel
-		b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
-		b.Call("munmap", unix.SYS_MUNMAP, sys.ArenaAddr, sys.ArenaSize)
-		b.Call("setgroups", unix.SYS_SETGROUPS, 0, 0)
-		b.Call("setresgid", unix.SYS_SETRESGID, overflowID, overflowID, overflowID)
+		var b inject.Batch
+		shedPlaceholder(&b)
 		b.Call("setresuid", unix.SYS_SETRESUID, child.User, child.Saved, child.Saved)
-		if err = p.Main().Run(&b); err == nil {
+		if err = errors.Join(p.Park(false), p.Main().Run(&b)); err == nil {
 			err = cm.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {})
 		}
 		if err != nil {

@@ -17,6 +17,8 @@ type migrationHost struct{ *commandRunner }
 
 func (h migrationHost) IsPlaceholder(pid int32) bool { return h.c.Places.Stands(pid) }
 
+func (h migrationHost) IsIntermediate(pid int32) bool { return h.intermediates.lookup(pid) != nil }
+
 func (h migrationHost) Outgoing(pid int32) migrate.Outgoing {
 	if c := h.sessions.placed(pid); c != nil {
 		return &outgoing{c: c}
@@ -69,7 +71,7 @@ func (h migrationHost) Readmit(token [protocol.TokenSize]byte, req *protocol.Req
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if c := h.sessions.byToken.Lookup(token); c != nil {
-			return &incoming{command: c}
+			return &incoming{command: c, intermediate: h.intermediates.byPID[c.p.pid]}
 		}
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -27,6 +28,7 @@ type incoming struct {
 	*command
 	intermediate *intermediate // the intermediate surrogate that the process is restored into, or nil
 	idle         string        // on the home node, the path of the setuid idle program
+	borrowed     bool          // the task existed before the migration; see intermediateTable.borrow
 }
 
 func (in *incoming) Decide(committed bool) { in.decide(committed) }
@@ -51,7 +53,14 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	defer in.io.CloseChild()
 	in.io.CloseControl()
 	defer runner.intermediates.expect(pid)()
-	defer runner.noteArrival(in.identity.Parent)()
+	if in.borrowed = runner.intermediates.lookup(pid) != nil || runner.c.Places.Stands(pid); in.borrowed {
+		users := dump.Credentials.Users
+		err := runner.intermediates.borrow(pid, userIDs{uint32(users[0]), uint32(users[1]), uint32(users[2])})
+		if in.borrowed = err == nil; err != nil && !errors.Is(err, unix.ESRCH) {
+			return err
+		}
+		defer runner.intermediates.borrowed().Drop(pid)
+	}
 	seize, err := in.reuseIntermediate(dump)
 	if err == nil && in.intermediate == nil {
 		seize, err = in.createIdle()
@@ -66,24 +75,27 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 			runner.nodeLink.setPlaceholder(pid, false)
 			return err
 		}
+		if _, is := runner.intermediates.borrowedIDs(pid); is {
+			_ = p.Park(false) // fails only if the process was killed
+		}
 		return restore(p)
 	})
 }
 
-func (in *incoming) Recoverable(dump *image.Process) bool {
-	if in.from != 0 {
-		return in.intermediate == nil
-	}
-	mirrored := func(c *image.Child) bool { return !in.runner.isHome(c.Pid) }
-	return in.hostedCaller() != nil && !slices.ContainsFunc(dump.Children, mirrored)
-}
+func (in *incoming) Recoverable() bool { return in.from != 0 || in.hostedCaller() != nil }
 
 func (in *incoming) StoreCommand() { in.startJournal() }
 
-func (in *incoming) Publish() {
-	if in.intermediate != nil {
+// forgetIntermediate records that the task will not become an intermediate surrogate again.
+func (in *incoming) forgetIntermediate() {
+	if in.runner.intermediates.borrowed().Drop(in.identity.PID); in.intermediate != nil {
 		in.runner.intermediates.forget(in.intermediate, false)
+		in.intermediate = nil
 	}
+}
+
+func (in *incoming) Publish() {
+	in.forgetIntermediate()
 	in.runner.nodeLink.setPlaced(in.identity.PID, true)
 	in.runner.nodeLink.setPlaceholder(in.identity.PID, false)
 }
@@ -115,12 +127,11 @@ func (in *incoming) Abandon(p *inject.Process, group []int32) {
 		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
 	if needed && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
 		_ = in.p.pidfd.Close()
-		in.p = nil
+		in.p, in.intermediate = nil, nil
 		return
 	}
-	if p.Kill(); in.intermediate != nil {
-		runner.intermediates.forget(in.intermediate, false)
-	}
+	p.Kill()
+	in.forgetIntermediate()
 	runner.nodeLink.setPlaceholder(pid, false)
 }
 
@@ -162,7 +173,7 @@ func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.
 			}
 			p.Kill()
 		}
-		runner.intermediates.forget(r, false)
+		in.forgetIntermediate()
 		return nil, err
 	}, nil
 }
@@ -175,6 +186,12 @@ func (in *incoming) createIdle() (seize func() (*inject.Process, error), err err
 		return nil, err
 	}
 	defer func() { _ = program.Close() }()
+	if in.borrowed { // the placeholder would exit if a crash removed its program
+		lasting := filepath.Join(in.runner.programs.dir, "idle")
+		if in.runner.programs.install(int(in.identity.PID), lasting, 0o700) == nil { // otherwise it has exited
+			path = lasting
+		}
+	}
 	ctx, cancel := context.WithTimeout(in.runner.ctx, spawnTimeout)
 	defer cancel()
 	pid, pidfd, err := in.create(ctx, &proc.Spec{Argv: in.req.Spec.Argv, Path: path, Dir: "/", Place: in.identity,
@@ -213,6 +230,7 @@ func (in *incoming) Discard() {
 		return
 	}
 	defer in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Abandon
+	defer in.forgetIntermediate()
 	_ = in.p.send(unix.SIGKILL, 0)
 	select {
 	case <-in.p.events:
@@ -220,10 +238,10 @@ func (in *incoming) Discard() {
 	}
 }
 
-func (in *incoming) Serve(relayed bool, awaitSignals func()) {
+func (in *incoming) Serve(awaitSignals func()) {
 	if in.from != 0 {
 		in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Publish
-		in.relayed = relayed
+		in.forgetIntermediate()
 		in.serve()
 		return
 	}
@@ -256,9 +274,7 @@ func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
 	}
-	if !c.relayed {
-		c.runner.procs.recordOrphan(c.p)
-	}
+	c.runner.procs.recordOrphan(c.p)
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}

@@ -121,8 +121,15 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 }
 
 func (o *outgoing) End(committed bool) {
-	if o.c.migrating.Store(committed); o.aborted != nil {
+	c := o.c
+	if paused := c.migrating.Swap(committed); o.aborted != nil {
 		o.aborted <- !committed
+	} else if paused && !committed { // by the previous rexecd
+		c.announceMu.Lock()
+		c.runner.tasks.Go(func() { // the write may block
+			defer c.announceMu.Unlock()
+			c.announceAbort()
+		})
 	}
 }
 

@@ -90,5 +90,5 @@ func (sc *surrogateCalls) fork(parent, pid int32, orphan bool) error {
 	if err != nil {
 		return err
 	}
-	return p.Fork(int(pid), orphan, idle, program)
+	return sc.intermediates.whileBorrowed(parent, func() error { return p.Fork(int(pid), orphan, idle, program) })
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -89,10 +90,13 @@ func (m *Maker) Adopt(survivors []Survivor) {
 			sessions[r.Session] = true
 		}
 	}
-	for _, pid := range standIns() {
-		if r, _ := proc.RelativesOf(int32(pid)); sessions[r.Session] && m.reportsHere(pid) {
+	for _, pid := range m.unclaimed() {
+		r, _ := proc.RelativesOf(int32(pid))
+		_, placed := m.placed[r.Parent]
+		mirror := r.Parent > 1 && !placed && !isStandIn(int(r.Parent)) // its parent's home is this node
+		if (mirror || sessions[r.Session]) && m.reportsHere(pid) {
 			if pidfd, err := unix.PidfdOpen(pid, 0); err == nil {
-				m.take(&standin{pid: int32(pid), pidfd: pidfd})
+				m.take(&standin{pid: int32(pid), pidfd: pidfd, mirror: mirror})
 			}
 		}
 	}
@@ -113,6 +117,14 @@ func (m *Maker) Adopt(survivors []Survivor) {
 	if len(m.all) > 0 {
 		m.look()
 	}
+}
+
+// unclaimed returns the placeholders that are neither adopted nor survivors.
+func (m *Maker) unclaimed() []int {
+	return slices.DeleteFunc(standIns(), func(pid int) bool {
+		_, survives := m.placed[int32(pid)]
+		return survives || m.all[int32(pid)] != nil
+	})
 }
 
 // reportsHere reports whether a placeholder has the report pipe. One that was becoming a process has not.

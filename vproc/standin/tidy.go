@@ -89,7 +89,7 @@ func (m *Maker) endEarlier() {
 	const patience = 2 * time.Second
 	end := time.Now().Add(patience)
 	for {
-		left := slices.DeleteFunc(standIns(), func(pid int) bool { return m.all[int32(pid)] != nil })
+		left := m.unclaimed()
 		for _, pid := range left {
 			endStandIn(pid)
 		}

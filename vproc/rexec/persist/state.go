@@ -30,7 +30,7 @@ type State struct {
 	CanKeepLink   bool  // see protocol.KindMigrationAck
 	Migrating     bool  // the caller was told of a migration that has not been aborted
 	Attempt       uint8 // the number of the last migration that the caller was told of
-	Arrivals      int   // number of descendants whose uncommitted copies are on this node
+	_             int   // unused; keeps the layout
 	SignalsQueued bool  // rexecd holds signals that exceed RLIMIT_SIGPENDING
 
 	failed    bool                // KindError was sent
@@ -84,8 +84,6 @@ func (s *State) Obstacle() string {
 	switch {
 	case s.failed:
 		return "its caller was told that it has failed"
-	case s.Arrivals > 0:
-		return "a descendant was arriving"
 	case s.SignalsQueued || s.frameSize < 0:
 		return "a real-time signal or terminal input was being delivered"
 	}
