@@ -11,13 +11,21 @@ import (
 	"ssi/test/harness"
 )
 
+// loseCommands kills rexecd on node 2 after giving its command journals a format version that no rexecd supports.
+func loseCommands(c *harness.Cluster) {
+	c.T.Helper()
+	c.Must(2, "sh", "-ec", `for journal in $(find /proc/$(pgrep -P 1 -xf 'ssi rexecd')/fd -lname '/memfd:ssi-command *')
+		do printf XXXX 1<>$journal; done; [ -n "$journal" ]`)
+	restartRexecd(c)
+}
+
 // TestReportedDead: a migrated process no longer runs when wait(2) reports its death. The job prints the status, and
 // then the number of such processes that have not exited.
 func TestReportedDead(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	for name, fault := range map[string]func(*harness.Cluster){
-		"rexecd killed": func(c *harness.Cluster) { c.KillDaemon(2, "rexecd") },
+		"rexecd killed": loseCommands,
 		"home declared dead": func(c *harness.Cluster) {
 			isolate(c, 3)
 			c.WaitState(1, 3, api.Down)
@@ -26,9 +34,8 @@ func TestReportedDead(t *testing.T) {
 		},
 	} {
 		c.Subtest(name, func(c *harness.Cluster) {
-			c.StartJob(3, "parent", `trap '' HUP; # a command with a named datagram socket ends with rexecd
-				/usr/bin/python3 -Sc 'import os, socket; s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-s.bind("/tmp/named%d" % os.getpid()); s.set_inheritable(True); os.execvp("sleep", ["sleep", "9001"])' & until grep -q sleep /proc/$!/comm; do :; done
+			c.StartJob(3, "parent", `trap '' HUP;
+				sleep 9001 & until grep -q sleep /proc/$!/comm; do :; done
 				migrate 2 $! >/dev/null; echo moved; wait $! 2>/dev/null || echo $?
 				onnode 2 localview pgrep -cxf 'sleep 9001' || true`)
 			c.WaitOutput(3, "cat /run/parent", "moved")
@@ -75,11 +82,10 @@ func TestDeathClosesSockets(t *testing.T) {
 		crash func()
 		want  string
 	}{
-		{func() { restartRexecd(c) }, "0"}, // the datagram socket ends the process, whose kernel closes the rest
+		{func() { loseCommands(c) }, "0"}, // the kernel closes the sockets
 		{func() { testkit.Must(t, c.Crash(c.Context(), 2)) }, "cat: -: Connection reset by peer\n1"},
 	} {
 		c.StartJob(1, "server", `/usr/bin/python3 -uc 'import os, socket
-named = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); named.bind("/tmp/named%d" % os.getpid())
 s = socket.create_server(("", 7001)); print(os.getpid())
 peer = s.accept(); print("connected"); s.accept()' 3>&1 >&2 | cat`)
 		c.WaitMatch(1, "cat /run/server", `^\d+\n$`)

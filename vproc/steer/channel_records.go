@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -17,7 +18,7 @@ import (
 const endVersion = 1
 
 // channelEnd is what survives a crash of the code that uses a relay as its channel: the server or client of a file, a
-// listener that was left, or its forwarder. After a crash it shares the fate of that relay.
+// named socket that was left, or its forwarder. After a crash it shares the fate of that relay.
 type channelEnd struct {
 	stored  *StoredEnd
 	journal int            // a memory file
@@ -61,7 +62,7 @@ func (e *channelEnd) drop() {
 // recoveredEnd is a channelEnd of the previous daemon.
 type recoveredEnd struct {
 	*channelEnd
-	fds [6]int // the arguments of store, followed by -1
+	fds []int // the arguments of store, padded with -1 to forwarderFiles
 
 	// The state of its relay. If none is set, that has ended or was never committed.
 	runs      bool
@@ -71,15 +72,15 @@ type recoveredEnd struct {
 
 func (e *recoveredEnd) discard() {
 	e.drop()
-	usock.CloseAll(e.fds[:])
+	usock.CloseAll(e.fds)
 }
 
 func (e *recoveredEnd) open(data []byte, files []*os.File) (err error) {
 	unsupported := errors.New("a stored file or listener has an unsupported format")
-	if proto.Unmarshal(data, e.stored) != nil || e.stored.Version != endVersion || len(files) == 0 ||
-		len(e.stored.Present) > len(e.fds) {
+	if proto.Unmarshal(data, e.stored) != nil || e.stored.Version != endVersion || len(files) == 0 {
 		return unsupported
 	}
+	e.fds = slices.Repeat([]int{-1}, max(len(e.stored.Present), forwarderFiles))
 	e.journal, err = dupFile(files[0])
 	for i, present := range e.stored.Present {
 		if !present || err != nil {
@@ -96,7 +97,7 @@ func (e *recoveredEnd) open(data []byte, files []*os.File) (err error) {
 func (s *Steering) recoverEnds(keep *keeper.Client, found *recovery) (ends []*recoveredEnd, err error) {
 	s.storedEnds, err = keep.Records("migration-channels", func(r *keeper.Record, data []byte, files []*os.File) {
 		defer keeper.CloseAll(files)
-		e := &recoveredEnd{channelEnd: &channelEnd{&StoredEnd{}, -1, r}, fds: [...]int{-1, -1, -1, -1, -1, -1}}
+		e := &recoveredEnd{channelEnd: &channelEnd{&StoredEnd{}, -1, r}}
 		if err := e.open(data, files); err != nil {
 			s.warnLost(err)
 			e.discard()
@@ -118,6 +119,8 @@ func (s *Steering) resumeEnd(e *recoveredEnd) error {
 		return s.serve(e.channelEnd, e.fds[0], e.fds[1])
 	case stored.Served != nil:
 		return s.resumeFile(e)
+	case stored.Owner && stored.Named.GetType() == unix.SOCK_DGRAM:
+		return s.resumeSocket(e)
 	case stored.Owner:
 		return s.resumeLeft(e)
 	default:
@@ -143,9 +146,14 @@ func (s *Steering) resumeLeft(e *recoveredEnd) error {
 func (s *Steering) resumeForwarder(e *recoveredEnd) (err error) {
 	f := &forwarder{Named: e.stored.Named, channelEnd: e.channelEnd, uid: e.stored.User, inode: e.stored.Inode,
 		followed: e.stored.Followed, channel: e.fds[0], file: e.fds[1], beside: e.fds[2], watch: e.fds[3],
-		nameless: e.fds[4], client: e.fds[5]}
+		nameless: e.fds[4], client: e.fds[5], unread: queue(e.fds[6:]), answers: queue(e.fds[8:])}
 	f.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	switch err = cmp.Or(err, f.mapHandshake(e.journal)); {
+	if err = cmp.Or(err, f.mapHandshake(e.journal)); err != nil {
+		usock.CloseAll(e.fds[forwarderFiles:])
+	} else if f.Type == unix.SOCK_DGRAM {
+		f.resumeDatagrams(e.fds[forwarderFiles:])
+	}
+	switch {
 	case err == nil && e.departure != nil:
 		e.departure.forwarders = append(e.departure.forwarders, f)
 	case err == nil && e.arrival != nil:

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/sys"
 	"ssi/internal/usock"
 )
 
@@ -48,111 +48,42 @@ func addressOf(message []byte) (name string, data []byte) {
 	return string(message[1 : 1+message[0]]), message[1+message[0]:]
 }
 
-// receiveDatagram reads one, into room if it fits. Where refuseRights has no effect, it loses its descriptors.
-func receiveDatagram(fd int, room []byte) (m usock.Message, ok bool) {
-	size, err := usock.NextSize(fd)
-	if err != nil {
-		return m, false
-	} else if size > len(room) {
-		room = make([]byte, size)
+// loadDatagrams creates the queues and proxies that f.Named describes.
+func (f *forwarder) loadDatagrams() (err error) {
+	if f.unread, err = newQueue(f.Unread); err == nil {
+		f.answers, err = newQueue(f.Answers)
 	}
-	m, size, err = usock.Receive(fd, room, 0)
-	usock.CloseAll(m.Files)
-	return m, err == nil && size == len(m.Data)
+	for _, sender := range f.Senders {
+		if err == nil {
+			_, err = f.addProxy(string(sender))
+		}
+	}
+	f.Unread, f.Answers = nil, nil
+	return err
 }
 
-// receiveMessage reads one from a channel; nil: there is none.
-func receiveMessage(channel int, room []byte) []byte {
-	if m, ok := receiveDatagram(channel, room); ok && len(m.Data) > 0 {
-		return slices.Clone(m.Data)
+// resumeDatagrams takes the stored proxies, and finishes an interrupted move.
+func (f *forwarder) resumeDatagrams(proxies []int) {
+	for i, fd := range proxies {
+		alias, _ := usock.Names(fd)
+		f.proxies = append(f.proxies, proxy{fd, string(f.Senders[i]), alias})
 	}
-	return nil
-}
-
-// send is sendmsg(2) without waiting. It enlarges the send buffer for a long message.
-func send(fd int, message []byte, to unix.Sockaddr) (int, error) {
-	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
-	n, err := unix.SendmsgN(fd, message, nil, to, flags)
-	if errors.Is(err, unix.EMSGSIZE) && sys.OnThread(func() error { // this thread may have the rights of a user
-		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, len(message))
-	}) == nil {
-		return unix.SendmsgN(fd, message, nil, to, flags)
-	}
-	return n, err
-}
-
-// sent reports whether a message has gone, or is never going to.
-func sent(fd int, message []byte, to unix.Sockaddr) bool {
-	_, err := send(fd, message, to)
-	return !errors.Is(err, unix.EAGAIN)
-}
-
-// serveDatagrams serves the real socket, and then sends the answers that its process has left. It sends as the user,
-// who may not write to all sockets.
-func (s *Steering) serveDatagrams(kept, channel int, user sys.Credentials) error {
-	var answers usock.Backlog
-	err := sys.As(user, func() error { passDatagrams(kept, channel, &answers); return nil })
-	if err != nil || answers.Empty() {
-		return err
-	}
-	_ = usock.Widen(kept) // receivers that are connected to it accept no other sender
-	next, err := usock.Successor(kept)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(next) }()
-	return sys.As(user, func() error {
-		answers.Flush()
-		err := unix.Dup3(next, kept, unix.O_CLOEXEC) // this closes the real socket
-		answers.Drain(s.ctx)
-		return err
-	})
-}
-
-// passDatagrams serves the real socket until the channel ends.
-func passDatagrams(kept, channel int, answers *usock.Backlog) {
-	defer refuseRights(kept)()
-	var question []byte
-	ending := false // what the channel still holds is bounded by its buffer
-	for room := make([]byte, maxMessage); ; {
-		if question == nil {
-			if m, ok := receiveDatagram(kept, room); ok {
-				question = addressed(m.From, m.Data)
-			}
-		}
-		if answers.Flush(); !answers.Full() || ending {
-			if to, data := addressOf(receiveMessage(channel, room)); to != "" {
-				answers.Add(usock.Outgoing{To: to, Size: len(data),
-					Send: func() bool { return sent(kept, data, &unix.SockaddrUnix{Name: to}) }})
-			}
-		}
-		events, limit := int16(unix.POLLIN), -1
-		if answers.Full() {
-			events = 0
-		}
-		if !answers.Empty() { // no event reports room at their receivers
-			limit = int(backlogTime.Milliseconds())
-		}
-		files := []unix.PollFd{{Fd: int32(channel), Events: events | unix.POLLRDHUP}, {Fd: -1, Events: unix.POLLIN}}
-		if question == nil || sent(channel, question, nil) {
-			question, files[1].Fd = nil, int32(kept)
-		} else {
-			files[0].Events |= unix.POLLOUT
-		}
-		_, _ = unix.Poll(files, limit)
-		if ending = files[0].Revents&unix.POLLRDHUP != 0; ending && sys.Unread(channel) == 0 {
-			return
-		}
-	}
+	f.settle(append([]int{f.channel, f.unread[0], f.answers[0]}, proxies...)...)
 }
 
 // proxyOf finds or makes that of a sender; "" is all that have no name.
-func (f *forwarder) proxyOf(sender string) (int, error) {
+func (s *Steering) proxyOf(f *forwarder, sender string) (int, error) {
 	if i := slices.IndexFunc(f.proxies, func(p proxy) bool { return p.sender == sender }); i >= 0 {
 		p := f.proxies[i]
 		f.proxies = append(slices.Delete(f.proxies, i, i+1), p)
 		return p.fd, nil
 	}
+	fd, err := f.addProxy(sender)
+	s.warnLost(f.save())
+	return fd, err
+}
+
+func (f *forwarder) addProxy(sender string) (int, error) {
 	fd, err := f.socket()
 	if err != nil {
 		return -1, err
@@ -178,11 +109,8 @@ func (f *forwarder) proxyOf(sender string) (int, error) {
 
 // takeAnswer takes one that waits in a proxy, and reports whether there was one.
 func (f *forwarder) takeAnswer(p proxy, room []byte) bool {
-	m, ok := receiveDatagram(p.fd, room)
-	if ok {
-		f.Answers = append(f.Answers, addressed(p.sender, m.Data))
-	}
-	return ok
+	m, ok := peekDatagram(p.fd, room)
+	return ok && f.moved(p.fd, f.answers[1], "", addressed(p.sender, m.Data))
 }
 
 // takeAnswers takes all of a process that sends no more.
@@ -193,16 +121,20 @@ func (f *forwarder) takeAnswers(room []byte) {
 	}
 }
 
-func (f *forwarder) sendAnswers() {
-	for len(f.Answers) > 0 && sent(f.channel, f.Answers[0], nil) {
-		f.Answers = f.Answers[1:]
+// sendAnswers reports whether the channel has taken all answers.
+func (f *forwarder) sendAnswers(room []byte) bool {
+	for {
+		message := peekMessage(f.answers[0], room)
+		if message == nil || !f.moved(f.answers[0], f.channel, "", message) {
+			return message == nil
+		}
 	}
 }
 
 // flushAnswers sends all that a process has answered before it closed the socket, unless the channel ends first.
 func (f *forwarder) flushAnswers(room []byte) {
 	f.takeAnswers(room)
-	for f.sendAnswers(); len(f.Answers) > 0; f.sendAnswers() {
+	for !f.sendAnswers(room) {
 		files := []unix.PollFd{{Fd: int32(f.alarm), Events: unix.POLLIN}, {Fd: int32(f.channel), Events: unix.POLLOUT}}
 		if _, _ = unix.Poll(files, -1); files[0].Revents != 0 {
 			return
@@ -210,30 +142,35 @@ func (f *forwarder) flushAnswers(room []byte) {
 	}
 }
 
+// deliver moves the first message of a socket to the substitute, and returns the proxy that it used. The error is
+// io.EOF if there is no message.
+func (s *Steering) deliver(f *forwarder, from int, room []byte) (int, error) {
+	message := peekMessage(from, room)
+	if message == nil {
+		return -1, io.EOF
+	}
+	sender, data := addressOf(message)
+	fd, err := s.proxyOf(f, sender)
+	if err != nil {
+		f.remove(from)
+		return -1, err
+	}
+	return fd, f.move(from, fd, "", data)
+}
+
 // forwardDatagrams passes on what it can, and waits.
-func (f *forwarder) forwardDatagrams(room []byte) verdict {
-	if len(f.Unread) == 0 {
-		if message := receiveMessage(f.channel, room); message != nil {
-			f.Unread = [][]byte{message}
-		}
+func (s *Steering) forwardDatagrams(f *forwarder, room []byte) verdict {
+	fd, err := s.deliver(f, f.unread[0], room)
+	if errors.Is(err, io.EOF) {
+		fd, err = s.deliver(f, f.channel, room)
 	}
-	channel, full := int16(unix.POLLIN), -1
-	for ; len(f.Unread) > 0; f.Unread = f.Unread[1:] {
-		sender, data := addressOf(f.Unread[0])
-		fd, err := f.proxyOf(sender)
-		if err == nil {
-			_, err = send(fd, data, nil)
-		}
-		if errors.Is(err, unix.EAGAIN) {
-			channel, full = 0, fd
-			break
-		} else if errors.Is(err, unix.ECONNREFUSED) {
-			return end
-		}
+	channel, files := int16(unix.POLLIN), []unix.PollFd{{Fd: int32(f.unread[0]), Events: unix.POLLIN}}
+	if errors.Is(err, unix.EAGAIN) {
+		channel, files[0] = 0, unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
+	} else if errors.Is(err, unix.ECONNREFUSED) {
+		return end
 	}
-	f.sendAnswers()
-	files := []unix.PollFd{{Fd: int32(full), Events: unix.POLLOUT}}
-	if len(f.Answers) > 0 {
+	if !f.sendAnswers(room) {
 		return f.await(lookTime, channel|unix.POLLOUT, files...)
 	}
 	for _, p := range f.proxies {
@@ -260,6 +197,8 @@ func (f *forwarder) describeDatagrams(fd int, named *Named) error {
 		usock.CloseAll(m.Files)
 		named.Unread = append(named.Unread, addressed(cmp.Or(senders[m.From], m.From), m.Data))
 	}
-	named.Unread, named.Answers = append(named.Unread, f.Unread...), f.Answers
-	return err
+	queued, err1 := f.unread.messages()
+	answers, err2 := f.answers.messages()
+	named.Unread, named.Answers = append(named.Unread, queued...), answers
+	return cmp.Or(err, err1, err2)
 }

@@ -35,9 +35,10 @@ type handshake struct {
 }
 
 type handshakeState struct {
-	sent, received    sys.Mmsg    // Len is -1 before the call
-	heard             [1]byte     // the start of the last message that was received
-	started, followed atomic.Bool // only on the node of the real listener
+	sent, received    sys.Mmsg      // Len is -1 before the call
+	heard             [1]byte       // the start of the last message that was received
+	started, followed atomic.Bool   // only on the node of the real socket
+	source            atomic.Uint64 // the inode of the socket from which a datagram is being moved, or 0
 }
 
 func (h *handshake) mapHandshake(journal int) (err error) {

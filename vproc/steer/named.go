@@ -40,26 +40,35 @@ type forwarder struct {
 	nameless int  // the substitute, until it is given a name after the commit; else -1
 	followed bool // it is the real socket now, of which the forwarder is a client like others
 
+	unread, answers queue // of a datagram socket; they replace the fields of Named
+
 	alarm  int       // as in relay
 	halted chan bool // as in relay
 }
 
-// save stores the forwarder of a listener. That of a datagram socket ends with the daemon.
-func (f *forwarder) save() error {
-	if f.Type == unix.SOCK_DGRAM {
-		return nil
+// descriptors returns forwarderFiles descriptors, of which any may be -1, and then those of the proxies.
+func (f *forwarder) descriptors() []int {
+	fds := slices.Concat([]int{f.channel, f.file, f.beside, f.watch, f.nameless, f.client}, f.unread[:], f.answers[:])
+	for _, p := range f.proxies {
+		fds = append(fds, p.fd)
 	}
-	f.stored.Inode, f.stored.Followed = f.inode, f.followed
-	return f.store(f.channel, f.file, f.beside, f.watch, f.nameless, f.client)
+	return fds
+}
+
+const forwarderFiles = 10
+
+func (f *forwarder) save() error {
+	f.stored.Inode, f.stored.Followed, f.Senders = f.inode, f.followed, nil
+	for _, p := range f.proxies {
+		f.Senders = append(f.Senders, []byte(p.sender))
+	}
+	return f.store(f.descriptors()...)
 }
 
 func (f *forwarder) close() {
 	f.drop()
 	unmap(&f.mem)
-	for _, p := range f.proxies {
-		_ = unix.Close(p.fd)
-	}
-	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm, f.nameless, f.client})
+	usock.CloseAll(append(f.descriptors(), f.alarm))
 }
 
 // TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
@@ -122,25 +131,13 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	} else if named.Type != unix.SOCK_DGRAM {
 		return description, d.keepListener(named, kept, channel[0])
 	}
-	s := d.s
-	s.datagramSockets.Add(1)
-	d.kept = append(d.kept, func(left bool) {
-		defer s.datagramSockets.Add(-1)
-		defer usock.CloseAll([]int{kept, channel[0]})
-		if !left {
-			return
-		}
-		if err := s.serveDatagrams(kept, channel[0], user); err != nil {
-			s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
-		}
-	})
-	return description, nil
+	return description, d.keepSocket(named, kept, channel[0], user)
 }
 
 // reopenNamed takes the substitute of a channel, and returns that of the socket.
 func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1,
-		client: -1, uid: a.uid}
+		client: -1, uid: a.uid, unread: queue{-1, -1}, answers: queue{-1, -1}}
 	a.forwarders, fd = append(a.forwarders, f), -1
 	f.channelEnd, err = a.s.newEnd(&StoredEnd{Relay: newest(a.relays), Named: named, User: a.uid})
 	if err = cmp.Or(err, f.mapHandshake(f.journal)); err != nil {
@@ -178,11 +175,8 @@ func (f *forwarder) prepare(fd int) (err error) {
 	f.inode, errs[1] = sys.Inode(fd)
 	f.watch, errs[2] = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	f.alarm, errs[3] = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	err = cmp.Or(errs[:]...)
-	for _, sender := range f.Senders {
-		if err == nil {
-			_, err = f.proxyOf(string(sender))
-		}
+	if err = cmp.Or(errs[:]...); err == nil && f.Type == unix.SOCK_DGRAM {
+		err = f.loadDatagrams()
 	}
 	return cmp.Or(err, socket.SetOptions(fd, f.Options),
 		unix.EpollCtl(f.watch, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{}))
@@ -251,7 +245,7 @@ func (s *Steering) startForwarder(f *forwarder) {
 		v, room := goOn, make([]byte, maxMessage)
 		for v == goOn {
 			if f.Type == unix.SOCK_DGRAM {
-				v = f.forwardDatagrams(room)
+				v = s.forwardDatagrams(f, room)
 			} else {
 				v = s.forwardConnection(f, room)
 			}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -22,12 +21,6 @@ import (
 
 // PID 1 keeps the guests' namespaces and the owner's placeholders, so a crash of the daemon only loses packets. The
 // rest of the state is in these sockets, or returns with the next claims.
-
-// SurvivesCrash reports whether the file that Departure.Take has described survives a crash of its host's daemon.
-func SurvivesCrash(description []byte) bool {
-	var f File
-	return proto.Unmarshal(description, &f) == nil && f.Named.GetType() != unix.SOCK_DGRAM
-}
 
 // recovery is what Recover has found.
 type recovery struct {

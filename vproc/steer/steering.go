@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"ssi/internal/id"
@@ -35,8 +34,6 @@ type Steering struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-
-	datagramSockets atomic.Int32 // named ones that have stayed here
 
 	mu      sync.Mutex
 	raw     *capture // nil: not yet

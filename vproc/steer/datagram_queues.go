@@ -1,0 +1,124 @@
+package steer
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+)
+
+// A datagram in transit is always in the queue of a stored socket. It moves in three steps: peek, send, and remove.
+// The kernel stores the results of the last two in the journal, so the next daemon can finish the move.
+
+// queue is a socket pair that holds messages. They are sent to the second socket and read from the first. Its users
+// limit its size.
+type queue [2]int
+
+func newQueue(messages [][]byte) (queue, error) {
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return queue{-1, -1}, err
+	}
+	err = unix.SetsockoptInt(ends[1], unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, maxBuffer/2)
+	for i := 0; i < len(messages) && err == nil; i++ {
+		_, err = unix.Write(ends[1], messages[i])
+	}
+	if err != nil {
+		usock.CloseAll(ends[:])
+		return queue{-1, -1}, err
+	}
+	return ends, nil
+}
+
+// size returns the kernel memory that the messages use.
+func (q queue) size() int {
+	n, _ := unix.IoctlGetInt(q[1], unix.SIOCOUTQ) // it is a socket
+	return n
+}
+
+// messages returns copies of the messages.
+func (q queue) messages() (all [][]byte, err error) {
+	queued, err := usock.Peek(q[0])
+	for _, m := range queued {
+		all = append(all, m.Data)
+	}
+	return all, err
+}
+
+// peekDatagram returns the first datagram of a socket, in room if it fits. Where refuseRights has no effect, it loses
+// its descriptors.
+func peekDatagram(fd int, room []byte) (m usock.Message, ok bool) {
+	m, size, err := usock.Receive(fd, room, unix.MSG_PEEK)
+	if usock.CloseAll(m.Files); size > len(room) {
+		return peekDatagram(fd, make([]byte, size))
+	}
+	return m, err == nil || errors.Is(err, unix.EMFILE)
+}
+
+// peekMessage returns the first message of a channel or queue, or nil.
+func peekMessage(fd int, room []byte) []byte {
+	if m, ok := peekDatagram(fd, room); ok && len(m.Data) > 0 {
+		return m.Data
+	}
+	return nil
+}
+
+// move sends data through the socket to, and removes the first message of from unless the error is EAGAIN. name is the
+// receiver, or "" for the peer.
+func (h *handshake) move(from, to int, name string, data []byte) error {
+	h.reset()
+	inode, _ := sys.Inode(from) // it is a socket
+	h.source.Store(inode)
+	send := func() error { return h.sent.Send(to, data, nil, rawAddress(name), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) }
+	err := send()
+	if errors.Is(err, unix.EMSGSIZE) && sys.OnThread(func() error { // this thread may have the rights of a user
+		return unix.SetsockoptInt(to, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, len(data))
+	}) == nil {
+		err = send()
+	}
+	if !errors.Is(err, unix.EAGAIN) {
+		h.remove(from)
+	}
+	h.source.Store(0)
+	return err
+}
+
+// moved is like move, but only reports whether the message was removed.
+func (h *handshake) moved(from, to int, name string, data []byte) bool {
+	return !errors.Is(h.move(from, to, name, data), unix.EAGAIN)
+}
+
+func (h *handshake) remove(fd int) {
+	receive := func() error { return h.received.Receive(fd, h.heard[:], nil, nil, unix.MSG_DONTWAIT) }
+	if receive() != nil { // recvmmsg(2) first returns and clears the socket's error
+		_ = receive()
+	}
+}
+
+// settle prepares sockets for peekDatagram, and finishes an interrupted move from one of them.
+func (h *handshake) settle(sources ...int) {
+	for _, fd := range sources {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, -1) // fails for other files
+		inode, err := sys.Inode(fd)
+		if err == nil && inode == h.source.Load() && h.sent.Len >= 0 && h.received.Len < 0 {
+			h.remove(fd)
+		}
+	}
+	h.source.Store(0)
+}
+
+// rawAddress returns the struct sockaddr_un for a name, or nil for "".
+func rawAddress(name string) []byte {
+	if name == "" {
+		return nil
+	}
+	path := []byte(name)
+	if usock.Abstract(name) {
+		path[0] = 0
+	}
+	return slices.Concat(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), path)
+}
