@@ -2,22 +2,27 @@
 
 crashpoints.py killer NODE          serves requests to trace and kill this node's rexecd
 crashpoints.py driver SEED ROUNDS   runs onnode and migrates a worker, ROUNDS times for each route and victim
+crashpoints.py scenarios SEED ROUNDS   does the same for the SCENARIOS whose names match $ONLY
 """
 
 import collections
 import concurrent.futures
+import contextlib
 import ctypes
+import fcntl
 import functools
 import hashlib
 import itertools
 import os
 import random
+import re
 import select
 import signal
 import socket
 import subprocess
 import sys
 import time
+import traceback
 
 libc = ctypes.CDLL(None)
 libc.ptrace.argtypes = [ctypes.c_long] * 4
@@ -29,6 +34,27 @@ CALLS = {1: "write", 3: "close", 18: "pwrite", 42: "connect", 46: "sendmsg", 48:
          307: "sendmmsg", 319: "memfd_create", 424: "pidfd_send_signal"}
 REQUESTS = {7: "cont", 17: "detach", 24: "syscall", 0x4200: "setoptions", 0x4205: "setregset", 0x4206: "seize",
             0x420B: "setsigmask"}
+INJECTED = {"59": "execve", "126": "capset", "297": "sigqueue", "317": "seccomp", "435": "clone3"}
+# The killer on node 1 renames a directory at each crash. It finds the shared root through a link.
+ROOT, DIRECTORY, RENAMED = "/run/crashroot", "/srv/crash", "/srv/crash.renamed"
+# The steps of each scenario, and for each victim the calls of the last step at which it is always killed. A step is a
+# function of crashworker.py, or migrates the parent, its child or both to a node.
+SCENARIOS = {
+    "confined": ("parent:2 files signals zombie seccomp confine parent:1", {1: [("cont", 3), ("sigqueue", 2)]}),
+    "mirror": ("parent:2 fork parent:1", {1: [("cont", 9)], 2: []}),
+    "leave": ("parent:2 fork parent:3", {1: [("memfd_create", 1)], 2: [("exec", 1), ("detach", 1)], 3: []}),
+    "filtered": ("parent:2 fork seccomp parent:3", {2: []}),
+    "rejoin": ("parent:2 fork parent:3 parent:2", {2: [("cont", 9)]}),
+    "follow": ("fork parent:2 child:2", {2: [("cont", 3)]}),
+    "pidfd": ("fork pidfd parent:2 child:2", {2: []}),
+    "child-leaves": ("fork parent:2 child:2 child:3", {2: []}),
+    "group-out": ("share both:2", {1: [("exec", 2)], 2: []}),
+    "group-on": ("share both:2 both:3", {1: [], 2: [("memfd_create", 5), ("kill", 1)]}),
+    "group-home": ("share both:2 both:1", {1: [("exec", 2)], 2: []}),
+    "datagrams": ("echo parent:2 talk", {1: [("recvmmsg", 30)], 2: [("recvmmsg", 30)]}),
+    "datagrams-out": ("echo parent:2", {1: [], 2: []}),
+    "datagrams-on": ("echo parent:2 parent:3", {2: []}),
+}
 
 
 def find_rexecd(other_than=None):
@@ -39,12 +65,23 @@ def find_rexecd(other_than=None):
         time.sleep(0.02)
 
 
+def injected_call(tid):
+    with contextlib.suppress(OSError), open(f"/proc/{tid}/syscall") as state:
+        return INJECTED.get(state.read().split()[0])
+
+
 def call_name(tid):
     info = (ctypes.c_uint64 * 11)()
     if libc.ptrace(0x420E, tid, ctypes.sizeof(info), ctypes.addressof(info)) <= 0 or info[0] & 255 != 1:
         return None
     if info[3] == 54 and (info[5], info[6]) in ((6, 19), (6, 20)):
         return "tcp_repair"
+    if info[3] == 424 and info[5] == signal.SIGKILL:
+        return "kill"
+    if info[3] == 101 and info[4] == 0x4200 and info[7] & 0x10:  # PTRACE_O_TRACEEXEC
+        return "exec"
+    if info[3] == 101 and info[4] == 24 and (call := injected_call(info[5])):
+        return call
     return REQUESTS.get(info[4]) if info[3] == 101 else CALLS.get(info[3])
 
 
@@ -60,6 +97,8 @@ def trace(pid, name, number, out):
         if stop == 0x85 and (call := call_name(tid)):
             number -= call == name
             if number == 0:
+                with contextlib.suppress(FileNotFoundError):
+                    os.rename(ROOT + DIRECTORY, ROOT + RENAMED)
                 return os.kill(pid, signal.SIGKILL)
             out.send(call.encode() + b" ")
         libc.ptrace(24, tid, 0, stop if stop < 0x80 else 0)
@@ -136,8 +175,11 @@ class Killers:
         """Returns the calls that the victim's rexecd made."""
         print(f"kill node {victim} at {name} {number}", flush=True)
         self.ask(victim, f"{name} {number}")
-        work()
-        return collections.Counter(self.ask(victim, "stop"))
+        try:
+            work()
+        finally:
+            calls = self.ask(victim, "stop")
+        return collections.Counter(calls)
 
     def sample(self, play, victim, rounds):
         """Calls play once to count the calls, and then with random ones of these."""
@@ -145,9 +187,14 @@ class Killers:
         for _ in range(rounds):
             name = random.choice(sorted(calls))
             number = calls[name] - int(calls[name] * random.random() ** 2)  # a commit comes last
-            if play(victim, name, number)["killed"]:
-                self.kills += 1
-                self.ask(victim, "restart")
+            self.crash(play, victim, name, number)
+
+    def crash(self, play, victim, name, number):
+        """Reports whether the daemon reached the call."""
+        if killed := play(victim, name, number)["killed"]:
+            self.kills += 1
+            self.ask(victim, "restart")
+        return killed
 
 
 class Driver:
@@ -232,6 +279,111 @@ class Driver:
         os.unlink(NAME)
 
 
+class Scenario:
+    """Controls a new crashworker.py."""
+
+    def __init__(self):
+        self.worker = subprocess.Popen([sys.executable, "-BS", "/run/crashworker.py"], stdin=subprocess.PIPE,
+                                       stdout=subprocess.PIPE, bufsize=0)
+        self.clients, self.unanswered = [], []
+        self.call("")
+
+    def call(self, name):
+        self.worker.stdin.write(name.encode() + b"\n")
+        assert select.select([self.worker.stdout], [], [], TIMEOUT)[0], "the worker does not answer"
+        answer = self.worker.stdout.read(99)
+        assert answer, "the worker has died"
+        self.node, self.child, self.child_node = map(int, answer.split())
+
+    def talk(self):
+        """Leaves more replies unread than the clients' sockets can hold."""
+        for client, data in self.unanswered:
+            assert client.recv(99) == data, "wrong datagram"
+        self.clients = self.clients[-1:] + [bound_socket()]
+        self.unanswered = [(client, os.urandom(size)) for size in range(16) for client in self.clients]
+        for client, data in self.unanswered:
+            client.sendto(data, f"/tmp/echo.{self.worker.pid}")
+
+    def start(self, step, *flags):
+        """Returns the error message of a migration."""
+        who, _, node = step.partition(":")
+        if not node:
+            return (self.talk() or self.talk()) if step == "talk" else self.call(step)
+        pids = {"parent": [self.worker.pid], "child": [self.child], "both": [self.worker.pid, self.child]}[who]
+        command = ["migrate", *flags, *["-t"] * (who == "both"), node, *map(str, pids)]
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT).stderr
+
+    def complete(self, step):
+        while "already being" in (message := self.start(step) or ""):  # see Driver.play
+            time.sleep(0.05)
+        assert not message, message
+        self.call("")
+        who, _, node = step.partition(":")
+        assert not node or int(node) == (self.child_node if who == "child" else self.node)
+        if step == "echo":
+            self.clients.append(bound_socket())
+        elif self.clients:
+            self.talk()
+
+    def finish(self):
+        self.worker.stdin.close()
+        assert self.worker.wait(TIMEOUT) == 3
+
+
+def bound_socket():
+    client = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    client.bind("")
+    client.settimeout(TIMEOUT)
+    return client
+
+
+def is_locked(name):
+    with open(f"{DIRECTORY}/{name}", "a") as file:
+        try:
+            getattr(fcntl, name)(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+
+
+def play_scenario(killers, steps, *point):
+    run, memory = Scenario(), random.choice(["full", "post"])
+    for step in steps[:-1]:
+        run.complete(step)
+    print(*steps, f"({memory}): ", end="")
+    calls = killers.during(lambda: print(run.start(steps[-1], "--memory", memory) or "", end=""), *point)
+    try:
+        run.call("")
+    finally:
+        if calls["killed"] and point[0] == 1:
+            os.rename(RENAMED, DIRECTORY)
+    run.complete(steps[-1])
+    assert "files" not in steps or is_locked("flock") and is_locked("lockf"), "a lock is lost"
+    run.finish()
+    return calls
+
+
+def scenarios(seed, rounds):
+    random.seed(seed)
+    killers, failed = Killers(), []
+    os.mkdir(DIRECTORY)
+    os.symlink(f"/proc/{os.getpid()}/root", ROOT)
+    for name in filter(re.compile(os.environ["ONLY"]).search, SCENARIOS):
+        steps, victims = SCENARIOS[name]
+        play = functools.partial(play_scenario, killers, steps.split())
+        for victim, points in victims.items():
+            try:
+                for point in points:
+                    assert killers.crash(play, victim, *point), "the daemon did not make that call"
+                if rounds:
+                    killers.sample(play, victim, rounds)
+            except (AssertionError, OSError, subprocess.TimeoutExpired):
+                traceback.print_exc()
+                failed.append(name)
+                killers.ask(victim, "restart")
+    assert not failed, failed
+    print(f"survived {killers.kills} crashes")
+
+
 def command():
     block = os.urandom(4096)
     done = subprocess.run(["onnode", "2", "sh", "-c", "cat; exit 7"], input=block, capture_output=True, timeout=TIMEOUT)
@@ -259,4 +411,4 @@ def driver(seed, rounds):
     print(f"survived {killers.kills} crashes")
 
 
-{"killer": killer, "worker": worker, "driver": driver}[sys.argv[1]](*map(int, sys.argv[2:]))
+{"killer": killer, "worker": worker, "driver": driver, "scenarios": scenarios}[sys.argv[1]](*map(int, sys.argv[2:]))
