@@ -62,6 +62,7 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 		opening, stop := context.WithTimeout(h.host.ctx, startTimeout)
 		defer stop()
 		err = h.host.forwarders.start(opening, j, func(pass func()) {
+			pass = h.afterRelink(pass)
 			h.host.tasks.Go(func() {
 				if moved || h.state.AwaitFinish(h.host.ctx) { // see resumeForwarders
 					pass()

@@ -29,6 +29,7 @@ func (ch *callerHost) recoverCallers(keep *keeper.Client) (err error) {
 	if js.states, err = keeper.NewShelf(); err != nil {
 		return err
 	}
+	ch.forwarded = forwardedLinks(keep)
 	js.recovered = make(chan struct{})
 	defer close(js.recovered)
 	found := recoveredLinks{unfinished: map[[protocol.TokenSize]byte]bool{}}

@@ -27,7 +27,6 @@ type State struct {
 	CanKeepLink bool  // see protocol.KindMigrationAck
 	Migrating   bool  // the caller was told of a migration that has not been aborted
 	Attempt     uint8 // the number of the last migration that the caller was told of
-	Arrivals    int   // number of descendants whose uncommitted copies are on this node
 	SpawnedPID  int32 // see Journal.EndSpawn
 
 	failed    bool                // KindError was sent
@@ -84,8 +83,6 @@ func (s *State) Obstacle() string {
 	switch {
 	case s.failed:
 		return "its caller was told that it has failed"
-	case s.Arrivals > 0:
-		return "a descendant was arriving"
 	case s.callLost:
 		return "a helper process was killed while it delivered a signal or terminal input"
 	}
