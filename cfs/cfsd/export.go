@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"ssi/cfs/internal/stall"
 	"ssi/cfs/server"
 	"ssi/internal/id"
 )
@@ -20,12 +21,12 @@ type export struct {
 	done     chan struct{} // closed when the disk can be unmounted
 	conns    connections
 
-	silent atomic.Int64              // a time.Duration; see stallMeter
+	silent atomic.Int64              // a time.Duration; see watchDisk
 	turn   chan struct{}             // holds a value unless a function of withServer is running
 	nodes  atomic.Pointer[[]id.Node] // the last result of sessions
 }
 
-func (e *export) stalled() bool { return time.Duration(e.silent.Load()) >= stallTime }
+func (e *export) stalled() bool { return time.Duration(e.silent.Load()) >= stall.Threshold }
 
 // await receives from c. It gives up and returns false if the disk is stalled.
 func (e *export) await(c <-chan struct{}) bool {

@@ -211,6 +211,9 @@ func (d Device) Resume(ctx context.Context) error {
 
 // Abort has all further I/O of a primary fail, so that it can be unmounted; its disk is as after a power cut. Writes
 // that the disk has done and that only wait for the peer end with success: nobody must hear of these.
+//
+// The disk must have no requests in flight. The kernel panics if an aborted request succeeds later
+// (drbd_request_endio in drivers/block/drbd/drbd_worker.c).
 func (d Device) Abort(ctx context.Context) error {
 	if err := d.Disconnect(ctx); err != nil {
 		return err

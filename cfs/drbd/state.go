@@ -26,6 +26,7 @@ type State struct {
 	Disk, PeerDisk       string
 	Suspended            bool
 	ResyncPaused         bool  // by this side, and the peer is connected
+	DiskInUse            bool  // requests for the disk are queued or in flight
 	OutOfSync            int64 // bytes
 }
 
@@ -56,6 +57,15 @@ func (d Device) State() (State, error) {
 	return all[d], err
 }
 
+// Backing returns the path of the attached disk, or "" if there is none.
+func (d Device) Backing() string {
+	disks, _ := os.ReadDir("/sys/block/drbd" + d.minor() + "/slaves") // missing while the device is down
+	if len(disks) == 0 {
+		return ""
+	}
+	return "/dev/" + disks[0].Name()
+}
+
 // parseStates reads what drivers/block/drbd/drbd_proc.c writes.
 func parseStates(text string) map[Device]State {
 	all := map[Device]State{}
@@ -72,6 +82,8 @@ func parseStates(text string) map[Device]State {
 		s.ResyncPaused = strings.Contains(words[len(words)-1], "u") &&
 			(s.Connection == Connected || strings.HasPrefix(s.Connection, "PausedSync"))
 		s.Disk, s.PeerDisk, _ = strings.Cut(strings.TrimPrefix(words[2], "ds:"), "/")
+		_, local, counted := strings.Cut(lines[i+1], " lo:")
+		s.DiskInUse = counted && !strings.HasPrefix(local, "0 ")
 		_, behind, _ := strings.Cut(lines[i+1], " oos:")
 		kib, _ := strconv.ParseInt(behind, 10, 54) // it is only shown
 		s.OutOfSync = kib << 10

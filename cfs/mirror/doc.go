@@ -12,6 +12,9 @@
 // DRBD continues on its own in two cases, which the next step records: a disk fails, or a secondary marks its own disk
 // outdated while shutting down. In both cases the disk is not UpToDate and so is not promoted.
 //
+// A leg whose disk hangs sends no commands to DRBD. Abandon marks it as failed, and the peer then disconnects and
+// continues by the rules above. The leg clears the mark when its disk responds.
+//
 // Every registry write is a compare-and-swap, so it also invalidates earlier writes still in flight. Node liveness
 // affects only when an action is attempted.
 //

@@ -45,6 +45,12 @@ type Machine interface {
 	Connect(ctx context.Context, peer id.Node) error
 	// Depose ends the use of a primary, of whose pending writes nobody hears any more.
 	Depose(ctx context.Context, dir string) error
+	// Mute disconnects the clients of this node's server, if it has one, without waiting for the disk.
+	Mute(ctx context.Context) error
+	// Stalled reports whether the disk has completed none of its requests for several seconds.
+	Stalled() bool
+	// Drain succeeds once the disk has no requests in flight.
+	Drain(ctx context.Context) error
 
 	// The others are those of drbd.Device.
 	State() (drbd.State, error)
@@ -89,14 +95,16 @@ func First(table api.Storage, minor int) api.Mirror {
 	return m
 }
 
-// look reads the record, and after it the kernel.
-func (l *Leg) look() (err error) {
+// look reads the record, and after it the kernel. It fails while the disk is stalled.
+func (l *Leg) look(ctx context.Context) (err error) {
 	if l.record, err = l.m.Read(); err != nil {
 		return err
 	}
 	l.own, l.peer = l.record.Of(l.self)
-	l.state, err = l.m.State()
-	return err
+	if l.state, err = l.m.State(); err != nil {
+		return err
+	}
+	return l.checkDisk(ctx)
 }
 
 func (l *Leg) write(ctx context.Context) (err error) {
@@ -114,7 +122,7 @@ func (l *Leg) waits() bool { return l.m.Now().Before(l.until) }
 
 // Step does what is to be done next. It is called whenever the record, the kernel or the membership may have changed.
 func (l *Leg) Step(ctx context.Context) error {
-	if err := l.look(); err != nil {
+	if err := l.look(ctx); err != nil {
 		return err
 	}
 	r, s := &l.record, l.state
@@ -134,6 +142,9 @@ func (l *Leg) Step(ctx context.Context) error {
 		return l.detached(ctx)
 	case s.Primary && r.Primary != l.self:
 		return l.down(ctx)
+	case l.abandoned(): // the disk responds again
+		l.own.Failed = false
+		return l.write(ctx)
 	case s.Connection != drbd.StandAlone && !l.m.Alive(l.peer.Node):
 		return l.disconnect(ctx)
 	case s.ResyncPaused:
@@ -202,6 +213,8 @@ func (l *Leg) lead(ctx context.Context) error {
 	switch {
 	case s.Primary && (s.Suspended || r.Outdated == 0 && s.PeerDisk != drbd.UpToDate):
 		return l.goAlone(ctx, false)
+	case s.Primary && l.peer.Failed && s.Connection != drbd.StandAlone: // see Abandon
+		return l.goAlone(ctx, false)
 	case place >= 0 && r.Table.Servers[1-place] != l.peer.Node:
 		*l.peer = First(r.Table, r.Minor).Legs[1-place]
 		return l.goAlone(ctx, false)
@@ -216,7 +229,7 @@ func (l *Leg) lead(ctx context.Context) error {
 		return l.goAlone(ctx, false)
 	case l.refused() != nil || l.waits():
 		return l.refusal
-	case !l.m.Alive(l.peer.Node) || l.peer.ID == 0:
+	case !l.m.Alive(l.peer.Node) || l.peer.ID == 0 || l.peer.Failed:
 		return l.writeProgress(ctx)
 	}
 	if err := l.writeGeneration(ctx); err != nil { // a resync pushes the earlier one out of the metadata

@@ -25,8 +25,11 @@ type node struct {
 
 	seen        int // of the log
 	acting, off bool
+	abandoning  bool
 
 	missedEnd bool // it still reports a resync that has ended; see drbd.Device.ResendState
+	hung      bool // its disk completes no requests
+	noticed   bool // its daemon knows that
 	paused    bool // it has paused resyncs
 
 	drbd  drbd.State
@@ -41,7 +44,23 @@ func (n *node) act(f func() error) error {
 	return errors.Join(f(), n.pause())
 }
 
-func (n *node) do(f func()) error { return n.act(func() error { f(); return nil }) }
+// do runs a DRBD command.
+func (n *node) do(f func()) error {
+	if n.hung {
+		n.t.Fatalf("seed %d: node %d sends a command that blocks on its disk", n.seed, n.self)
+	}
+	return n.act(func() error { f(); return nil })
+}
+
+func (n *node) Mute(context.Context) error { return n.pause() }
+func (n *node) Stalled() bool              { return n.hung && n.noticed }
+
+func (n *node) Drain(context.Context) error {
+	if n.hung {
+		return ErrStalled
+	}
+	return n.pause()
+}
 
 func (n *node) Now() time.Time     { return n.clock }
 func (n *node) Random() uint64     { return n.random.Uint64() }
@@ -85,7 +104,7 @@ func (n *node) state() drbd.State {
 }
 
 func (n *node) State() (s drbd.State, err error) {
-	err = n.do(func() { s = n.state() })
+	err = n.act(func() error { s = n.state(); return nil })
 	return s, err
 }
 
@@ -180,6 +199,7 @@ func (n *node) meet() {
 	o := n.other
 	same := n.disk.Generations[0] == o.disk.Generations[0]
 	switch {
+	case n.hung || o.hung:
 	case n.drbd.Connection == drbd.SyncSource && !n.paused && !o.paused:
 		n.disk.Generations = [4]uint64{n.disk.Generations[0], 0, n.disk.Generations[1]}
 		o.disk.Generations, o.disk.Consistent, o.write = n.disk.Generations, true, n.write
@@ -203,7 +223,7 @@ func (n *node) meet() {
 // acknowledge has a program write, and reports whether the kernel lets it. It fails the test if the disks that take
 // the write lack one that was acknowledged before.
 func (n *node) acknowledge() (done bool) {
-	if !n.drbd.Primary || n.drbd.Suspended {
+	if !n.drbd.Primary || n.drbd.Suspended || n.hung || n.joined() && n.other.hung {
 		return false
 	}
 	before := n.acknowledged

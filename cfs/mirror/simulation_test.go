@@ -19,6 +19,7 @@ type world struct {
 	seed   uint64
 	random *rand.Rand
 	faulty bool
+	hangs  bool // the faults include hung disks
 	clock  time.Time
 	log    []Record // by their revisions
 	late   []Record
@@ -80,12 +81,18 @@ func (w *world) happen() {
 	if n.meet(); w.chance(25) {
 		n.part()
 	}
+	if n.Stalled() || w.hangs && w.chance(60) { // a hang may also begin and end within one action
+		n.abandon()
+	}
 	if n.acknowledge(); n.acting || n.off {
 		return
 	}
 	if w.chance(20) && n.state().InSync() && w.last().Outdated == 0 && !n.other.acting && len(w.late) == 0 {
 		n.drbd.Disk, n.disk, n.write = drbd.Diskless, drbd.Disk{Room: minSize}, 0 // it fails, and is replaced
 		n.other.newGeneration()
+	}
+	if w.hangs && (w.chance(40) || n.hung && w.chance(5)) {
+		n.hung, n.noticed = !n.hung, true
 	}
 	n.acting = true
 	defer func() {
@@ -106,6 +113,21 @@ func (w *world) happen() {
 	default:
 		_ = n.leg.Step(w.t.Context())
 	}
+}
+
+// abandon runs beside the node's Leg.
+func (n *node) abandon() {
+	if n.abandoning {
+		return
+	}
+	n.abandoning = true
+	defer func() {
+		n.abandoning = false
+		if p := recover(); p != nil && p != (death{}) {
+			panic(p)
+		}
+	}()
+	_ = Abandon(n.t.Context(), n.self, n)
 }
 
 func (n *node) take(force bool) error {
@@ -140,10 +162,11 @@ func (n *node) powerOff() {
 // When the faults are over the legs get in sync, and the primary may die.
 func TestSimulation(t *testing.T) {
 	changes, doubted := 0, 0
-	for seed := range uint64(3000) {
+	for seed := range uint64(5000) {
 		w := newWorld(t, seed)
-		w.faulty, w.last().Served = true, seed%4 != 0
+		w.faulty, w.hangs, w.last().Served = true, seed >= 3000, seed%4 != 0
 		w.run(200)
+		w.nodes[0].hung, w.nodes[1].hung = false, false
 		w.faulty, w.late, w.last().Served = false, nil, false
 		// A kernel that begins two generations while its daemon stands still forgets the one of the record. After a
 		// power cut its leg is taken for stale, and force must lose nothing.
@@ -169,6 +192,25 @@ func says(t *testing.T, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		t.Fatalf("%v; want %q", err, text)
+	}
+}
+
+// The other leg continues alone while a disk hangs, and the legs get in sync afterwards.
+func TestHungDisk(t *testing.T) {
+	for seed := range uint64(100) {
+		w := newWorld(t, seed)
+		w.whole()
+		n := w.nodes[seed%2]
+		n.hung, n.noticed = true, true
+		if w.run(50); !n.other.acknowledge() || n.other.drbd.Connection != drbd.StandAlone {
+			t.Fatalf("seed %d: node %d does not continue alone: %+v", seed, n.other.self, w.last())
+		}
+		says(t, Abandon(t.Context(), n.other.self, n.other), "programs wait")
+		n.leg, n.noticed = New(n.self, n), false // the daemon restarts
+		w.run(20)
+		says(t, n.take(false), "does not respond")
+		n.hung = false
+		w.whole()
 	}
 }
 

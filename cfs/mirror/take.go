@@ -29,7 +29,7 @@ func (l *Leg) Take(ctx context.Context, tenure uint32, force bool) error {
 
 // Yield lets the peer take it and stay in sync. Nobody has the device open.
 func (l *Leg) Yield(ctx context.Context) error {
-	if s, err := l.m.State(); err != nil || !s.Primary {
+	if err := l.look(ctx); err != nil || !l.state.Primary {
 		return err
 	}
 	return l.m.Demote(ctx)
@@ -38,7 +38,7 @@ func (l *Leg) Yield(ctx context.Context) error {
 // prepare brings up a leg that may be promoted, and reports whether that is by force. A stale one comes up only if it
 // is taken right then.
 func (l *Leg) prepare(ctx context.Context, force, takes bool) (forced bool, err error) {
-	if err := l.look(); err != nil {
+	if err := l.look(ctx); err != nil {
 		return false, err
 	} else if l.own == nil {
 		return false, errors.New("the node has no leg of the mirror")
@@ -74,7 +74,7 @@ func (l *Leg) promote(ctx context.Context, force bool) error {
 	r, s := &l.record, l.state
 	if s.Primary && r.Primary == l.self && r.Generation != 0 {
 		return l.write(ctx)
-	} else if !s.InSync() || s.PeerPrimary || !l.m.Alive(l.peer.Node) {
+	} else if !s.InSync() || s.PeerPrimary || l.peer.Failed || !l.m.Alive(l.peer.Node) {
 		return l.goAlone(ctx, force)
 	}
 	r.Primary = l.self

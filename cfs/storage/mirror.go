@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ssi/cfs/cfsd"
@@ -59,7 +60,8 @@ type mirrorSet struct {
 
 	legs [maxMirrors]struct {
 		sync.Mutex
-		leg *mirror.Leg
+		leg     *mirror.Leg
+		stalled atomic.Bool // not guarded by the lock; see watchDisk
 	}
 }
 
@@ -128,6 +130,7 @@ func (ms *mirrorSet) run(ctx context.Context) {
 			if !running[i] && (own != nil || up[drbd.Device(firstMinor+i)].IsUp()) {
 				running[i] = true
 				wg.Go(func() { ms.runLeg(ctx, firstMinor+i) })
+				wg.Go(func() { legMachine{ms, drbd.Device(firstMinor + i)}.watchDisk(ctx) })
 			}
 		}
 		if err != nil {
@@ -193,8 +196,8 @@ func (ms *mirrorSet) runLeg(ctx context.Context, minor int) {
 	}
 	var last snapshot
 	watchUntilHandover(ctx, ms.catalog, legPollInterval, func(ctx context.Context) error {
-		state, _ := drbd.Device(minor).State() // Leg.Step reports errors
-		state.OutOfSync = 0                    // ignore resync progress
+		state, _ := drbd.Device(minor).State()      // Leg.Step reports errors
+		state.OutOfSync, state.DiskInUse = 0, false // these change with every request
 		now := snapshot{state, ms.cluster.Revision().Load(), ms.cluster.Members().Load(),
 			time.Now().Truncate(pollInterval)}
 		if now == last {
@@ -207,7 +210,7 @@ func (ms *mirrorSet) runLeg(ctx context.Context, minor int) {
 		}
 		m, _ := legMachine{ms, drbd.Device(minor)}.Read() // Leg.Step has checked for errors
 		switch name := mirrorKey(minor); {
-		case err != nil:
+		case err != nil && !errors.Is(err, mirror.ErrStalled): // watchDisk reports that
 			ms.problems.set(name, fmt.Errorf("the mirror of %s: %w", m.Dir, err), "ssi retries automatically")
 		case m.Primary == ms.cluster.Self() && m.Outdated != 0:
 			ms.problems.set(name, fmt.Errorf("the mirror of %s has one good leg: %s", m.Dir, m.Health()),
@@ -252,7 +255,7 @@ func (ms *mirrorSet) stopLegs(ctx context.Context, unmount func()) {
 		for range retry.Until(unmounting, legPollInterval, legPollInterval) {
 			for d, s := range activeLegs() {
 				if s.Primary && s.Suspended {
-					end(d, d.Abort)
+					end(d, legMachine{ms, d}.abort)
 				}
 			}
 		}

@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -25,6 +24,7 @@ import (
 	"ssi/cluster/registry"
 	"ssi/cluster/tunnel"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
 // legMachine implements mirror.Machine with DRBD and the registry.
@@ -98,20 +98,39 @@ func (m legMachine) Depose(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	m.set.log.Warn("this node is no longer the primary of a mirror", "op", "mirror", "dir", dir)
-	planned := m.set.daemon.Plan().Mounts
-	i := slices.IndexFunc(planned, func(p cfsd.Mount) bool {
-		device, _ := os.Readlink(filepath.Join(mounts.DeviceDir, p.Name())) // missing unless mounted here
-		return device == m.Path()
-	})
-	if i < 0 {
-		return m.Abort(ctx)
+	disk, mounted := m.mounted()
+	err := m.Mute(ctx)
+	if err == nil {
+		err = m.abort(ctx)
 	}
-	if err := m.set.daemon.Mute(ctx, planned[i].Name()); err != nil {
-		return fmt.Errorf("cannot stop the disk's server: %w", err)
-	} else if err := m.Abort(ctx); err != nil {
+	if err != nil || !mounted {
 		return err
 	}
-	return stopServing(ctx, m.set.daemon, catalog.FromPlan(planned[i]))
+	for range retry.Until(ctx, legPollInterval, legPollInterval) { // until the cfs daemon sees that I/O has resumed
+		if troubles, _ := m.set.daemon.Troubles(ctx); troubles.Stalled[disk.Name()] == 0 {
+			break
+		}
+	}
+	return stopServing(ctx, m.set.daemon, catalog.FromPlan(disk))
+}
+
+func (m legMachine) Mute(ctx context.Context) error {
+	if disk, mounted := m.mounted(); mounted {
+		if err := m.set.daemon.Mute(ctx, disk.Name()); err != nil {
+			return fmt.Errorf("cannot stop the disk's server: %w", err)
+		}
+	}
+	return nil
+}
+
+// mounted returns the file system that this node has mounted from the mirror.
+func (m legMachine) mounted() (cfsd.Mount, bool) {
+	for _, p := range m.set.daemon.Plan().Mounts {
+		if device, _ := os.Readlink(filepath.Join(mounts.DeviceDir, p.Name())); device == m.Path() {
+			return p, true
+		}
+	}
+	return cfsd.Mount{}, false
 }
 
 // blockUserAccess prevents users other than root from reaching the mirror ports in the tunnel. DRBD checks its secret

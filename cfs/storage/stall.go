@@ -24,13 +24,15 @@ import (
 // for SCSI and NVMe commands.
 const hangTimeout = 30 * time.Second
 
+const stallAdvice = "check the disk and its connection; see `dmesg` on that node"
+
 // methodMounted calls stillMounted on another node.
 const methodMounted = "cfs.StillMounted"
 
 // watchStalls reports the served disks that do not respond, and gives up those that hang, until ctx ends.
 func (mr *moveRunner) watchStalls(ctx context.Context) {
 	for retry.Pause(ctx, pollInterval) == nil && !supervise.HandoverEnded() {
-		mr.problems.set("disks", mr.checkStalls(ctx), "check the disk and its connection; see `dmesg` on that node")
+		mr.problems.set("disks", mr.checkStalls(ctx), stallAdvice)
 	}
 }
 
@@ -44,7 +46,7 @@ func (mr *moveRunner) checkStalls(ctx context.Context) (all error) {
 	troubles, _ := mr.daemon.Troubles(ctx) // the supervisor reports errors
 	for _, m := range served {
 		silent, stalled := troubles.Stalled[m.Name()]
-		if !stalled {
+		if !stalled || m.Shared.Mirrored() { // each leg watches its own disk
 			continue
 		}
 		all = errors.Join(all, fmt.Errorf("%s: %s", m.Dir, cfsd.StalledMessage))

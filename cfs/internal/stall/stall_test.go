@@ -1,4 +1,4 @@
-package cfsd
+package stall
 
 import (
 	"fmt"
@@ -23,13 +23,13 @@ func TestStallMeter(t *testing.T) {
 		{"hung probe", "1 0 0 0 1 0 0 0 0 %d 0 0 0 0 0 0 0", true, checks - 1},
 		{"no statistics", "%d", false, 0},
 	} {
-		var meter stallMeter
+		var m meter
 		var longest time.Duration
 		for i := range checks {
-			meter.check(parseCounters(fmt.Sprintf(test.stat, i/5)), test.probing)
-			longest = max(longest, meter.silent)
+			m.check(parse(fmt.Sprintf(test.stat, i/5)), test.probing)
+			longest = max(longest, m.silent)
 		}
-		if want := time.Duration(test.longest) * diskPoll; longest != want {
+		if want := time.Duration(test.longest) * interval; longest != want {
 			t.Errorf("%s: silent for %v, want %v", test.name, longest, want)
 		}
 	}
