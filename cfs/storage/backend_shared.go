@@ -36,12 +36,9 @@ func (s sharedBackend) claim(_ context.Context, info api.MountInfo, device strin
 func (sharedBackend) hasData(api.MountInfo, id.Node) bool { return true }
 
 func (sharedBackend) find(_ context.Context, info api.MountInfo, unused bool) (string, error) {
-	device, err := findDevice("/dev", info.Shared.UUID)
+	device, err := findDevice(info.Shared)
 	if err == nil && unused {
 		err = checkUnused(device)
-	}
-	if err == nil && info.Shared.Reserved() {
-		err = checkSerial(info.Shared, device)
 	}
 	return device, err
 }
@@ -87,6 +84,7 @@ func (s sharedBackend) reserve(disk api.SharedDisk, device string, do func(reser
 }
 
 // unitOf returns the whole disk that contains device, which is the unit of reservation, and its WWID if it has one.
+// A disk with other partitions is returned together with an error.
 func unitOf(device string) (unit, serial string, err error) {
 	number, err := mounts.BlockDeviceNumber(device)
 	if err != nil {
@@ -102,29 +100,20 @@ func unitOf(device string) (unit, serial string, err error) {
 // unitAt is unitOf for a device whose sysfs directory is dir.
 func unitAt(dir, device string) (unit, serial string, err error) {
 	unit = device
-	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
+	if _, missing := os.Stat(filepath.Join(dir, "partition")); missing == nil {
 		dir = filepath.Dir(dir)
 		unit = filepath.Join("/dev", filepath.Base(dir))
 		if all, _ := filepath.Glob(filepath.Join(dir, "*", "partition")); len(all) > 1 { // the pattern is valid
-			return "", "", fmt.Errorf("%s has other partitions, but a reservation covers the whole disk", unit)
+			err = fmt.Errorf("%s has other partitions, but a reservation covers the whole disk", unit)
 		}
 	}
 	for _, pattern := range []string{"wwid", "device/wwid", "slaves/*/wwid", "slaves/*/device/wwid"} {
 		files, _ := filepath.Glob(filepath.Join(dir, pattern))
 		for _, file := range files {
-			if text, err := os.ReadFile(file); err == nil { // fails if the device has no WWID
-				return unit, strings.Join(strings.Fields(string(text)), " "), nil
+			if text, missing := os.ReadFile(file); missing == nil { // fails if the device has no WWID
+				return unit, strings.Join(strings.Fields(string(text)), " "), err
 			}
 		}
 	}
-	return unit, "", nil
-}
-
-// checkSerial returns an error if device is a copy of the disk. A copy has the same UUID but a different WWID.
-func checkSerial(disk api.SharedDisk, device string) error {
-	_, serial, err := unitOf(device)
-	if err == nil && serial != disk.Serial {
-		err = fmt.Errorf("%s is a copy of the disk: its WWID is %q, not %q", device, serial, disk.Serial)
-	}
-	return err
+	return unit, "", err
 }

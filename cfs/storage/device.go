@@ -43,12 +43,14 @@ func readUUID(device string) (string, error) {
 	return found.UUID, err
 }
 
-// findDevice returns the only block device in dir whose file system has the UUID. It skips devices that others are
-// built on, such as the paths of a multipath disk.
-func findDevice(dir, uuid string) (string, error) {
+// candidates returns the block devices that may hold a disk, without reading any of them. A reserved disk is known by
+// its WWID, which rules out copies, and unrelated disks that might hang. Devices that others are built on, such as the
+// paths of a multipath disk, are skipped.
+func candidates(disk api.SharedDisk) ([]string, error) {
+	const dir = "/dev"
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	var found, numbers []string
 	for _, e := range entries {
@@ -62,17 +64,34 @@ func findDevice(dir, uuid string) (string, error) {
 		if err != nil || len(holders) > 0 || slices.Contains(numbers, number) {
 			continue
 		}
-		if has, _ := readUUID(device); has == uuid { // an unreadable device cannot be mounted either
+		if _, serial, _ := unitOf(device); !disk.Reserved() || serial == disk.Serial { // fencing reports errors
 			found, numbers = append(found, device), append(numbers, number)
 		}
 	}
+	return found, nil
+}
+
+// findDevice returns the only candidate whose file system has the disk's UUID.
+func findDevice(disk api.SharedDisk) (string, error) {
+	found, err := candidates(disk)
+	if err != nil {
+		return "", err
+	}
+	found = slices.DeleteFunc(found, func(device string) bool {
+		uuid, _ := readUUID(device) // an unreadable device cannot be mounted either
+		return uuid != disk.UUID
+	})
+	identity := "the UUID " + disk.UUID
+	if disk.Serial != "" {
+		identity += fmt.Sprintf(" and the WWID %q", disk.Serial)
+	}
 	switch len(found) {
 	case 0:
-		return "", fmt.Errorf("disk not found: no device has the UUID %s", uuid)
+		return "", fmt.Errorf("disk not found: no device has %s", identity)
 	case 1:
 		return found[0], nil
 	}
-	return "", fmt.Errorf("more than one device has the UUID %s: %s", uuid, strings.Join(found, ", "))
+	return "", fmt.Errorf("more than one device has %s: %s", identity, strings.Join(found, ", "))
 }
 
 // checkUnused returns an error if this kernel still has a superblock for the device. A file system holds its device

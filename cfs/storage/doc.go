@@ -14,9 +14,9 @@
 //
 // # Goroutines and locks
 //
-// RunMoves runs one mover for the root and one for other disks, a goroutine that reports moved servers to the cfs
-// daemon, one that watches for hung disks, and one that waits for a shutdown. RunMirrors runs one goroutine per leg.
-// Both wait for their goroutines.
+// RunMoves runs one mover per disk and a watcher for each of its steps, a goroutine that reports moved servers to the
+// cfs daemon, one that watches the served disks, and one that waits for a shutdown. RunMirrors runs two goroutines per
+// leg, one of which watches its disk. Both wait for their goroutines, except for a probe of a hung disk.
 //
 // Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu is a leaf
 // lock.

@@ -43,6 +43,7 @@ type diskHost struct {
 	checker  *moveChecker
 	log      *slog.Logger
 	writeMu  *sync.Mutex // serializes this node's registry writes for disks and mirrors
+	blocked  sync.Map    // the names of the stalled disks on which a mover is blocked
 
 	// inRoot makes a command run in the shared root. The caller closes its ExtraFiles.
 	inRoot func(context.Context, *exec.Cmd) error

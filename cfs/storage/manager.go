@@ -97,7 +97,7 @@ func New(c Config) *Manager {
 func (m *Manager) Register(s *api.Server) {
 	s.Handle(api.MethodCFSMove, api.Limited(true, api.Answers(m.requester.move)))
 	m.checker.register()
-	m.host.cluster.Transport().Handle(methodMounted, ics.JSON(serveMounted))
+	m.host.cluster.Transport().Handle(methodMounted, ics.JSON(m.host.serveMounted))
 }
 
 // RunMoves performs this node's steps of moves, handovers and takeovers until ctx ends.

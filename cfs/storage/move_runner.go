@@ -26,7 +26,7 @@ type moveRunner struct {
 	shutdown *shutdown
 }
 
-// run works until ctx ends. Separate goroutines let the clients follow one disk while a mover is busy with another.
+// run works until ctx ends. Each disk has its own mover, because a step may block on that disk.
 func (mr *moveRunner) run(ctx context.Context) {
 	mr.catalog.AwaitCurrent(ctx)
 	var wg sync.WaitGroup
@@ -34,33 +34,49 @@ func (mr *moveRunner) run(ctx context.Context) {
 	wg.Go(func() { mr.catalog.Watch(ctx, pollInterval, mr.followMoves) }) // clients still write after a handover
 	wg.Go(func() { mr.shutdown.awaitHandover(ctx) })
 	wg.Go(func() { mr.watchStalls(ctx) })
-	wg.Go(func() { mr.runMover(ctx, true) })
-	mr.runMover(ctx, false)
-}
-
-// runMover runs a mover for either the root or all other disks, whose steps may block on the root.
-func (mr *moveRunner) runMover(ctx context.Context, root bool) {
-	m := newMover(mr.cluster.Self(), mr.host, time.Now)
-	watchUntilHandover(ctx, mr.catalog, pollInterval, func(ctx context.Context) (err error) {
-		var all error
+	var running sync.Map // the names of the disks that have a mover
+	watchUntilHandover(ctx, mr.catalog, pollInterval, func(context.Context) error {
 		for _, info := range mr.host.plannedDisks() {
-			if (info.Dir == "/") != root {
-				continue
-			}
-			if err := mr.host.releaseAbandoned(ctx, info); err != nil {
-				all = errors.Join(all, fmt.Errorf("%s: %w", info.Dir, err))
-			}
-			stepErr := m.step(ctx, info)
-			if stepErr == nil || errno.Is(stepErr, errno.Exists) { // a conflicting write triggers another step
-				continue
-			}
-			if all = errors.Join(all, fmt.Errorf("%s: %w", info.Dir, stepErr)); !errors.As(stepErr, &failure{}) {
-				err = all
+			if _, exists := running.LoadOrStore(info.Source, true); !exists {
+				wg.Go(func() {
+					defer running.Delete(info.Source)
+					mr.runMover(ctx, info.Source)
+				})
 			}
 		}
-		mr.problems.set(fmt.Sprint("mover ", root), all,
-			"ssi retries automatically; use `ssi cfs move` to choose another server")
-		return err
+		return nil
+	})
+}
+
+// runMover steps the mover of one disk until the disk leaves the plan or ctx ends.
+func (mr *moveRunner) runMover(ctx context.Context, name string) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	defer mr.problems.set("mover "+name, nil, "")
+	m := newMover(mr.cluster.Self(), mr.host, time.Now)
+	watchUntilHandover(ctx, mr.catalog, pollInterval, func(ctx context.Context) error {
+		info, planned := mr.host.plannedDisk(name)
+		if !planned {
+			stop()
+			return nil
+		}
+		var releaseErr, stepErr error
+		mr.watchStep(ctx, name, func() {
+			releaseErr = mr.host.releaseAbandoned(ctx, info)
+			stepErr = m.step(ctx, info)
+		})
+		if errno.Is(stepErr, errno.Exists) { // a conflicting write triggers another step
+			stepErr = nil
+		}
+		err := errors.Join(releaseErr, stepErr)
+		if err != nil {
+			err = fmt.Errorf("%s: %w", info.Dir, err)
+		}
+		mr.problems.set("mover "+name, err, "ssi retries automatically; use `ssi cfs move` to choose another server")
+		if errors.As(stepErr, &failure{}) { // it has its own delay
+			return nil
+		}
+		return stepErr
 	})
 }
 
@@ -102,4 +118,14 @@ func (h *diskHost) plannedDisks() []api.MountInfo {
 		m, ok := plan.Mount(info.Source)
 		return !ok || !catalog.SameDisk(m)(info)
 	})
+}
+
+// plannedDisk returns the one with the given name.
+func (h *diskHost) plannedDisk(name string) (api.MountInfo, bool) {
+	for _, info := range h.plannedDisks() {
+		if info.Source == name {
+			return info, true
+		}
+	}
+	return api.MountInfo{}, false
 }

@@ -42,6 +42,17 @@ type moveNode struct {
 	acting           bool
 }
 
+// standInHost writes to the registry beside a blocked mover.
+type standInHost struct {
+	moverHost
+	w *simulation
+}
+
+func (h standInHost) write(_ context.Context, _, now api.MountInfo) error {
+	h.w.late = append(h.w.late, lateWrite{len(h.w.log) - 1, now})
+	return nil
+}
+
 type crash struct{}
 
 func (w *simulation) chance(in int) bool { return w.faulty && w.random.IntN(in) == 0 }
@@ -72,6 +83,10 @@ func (w *simulation) step() {
 		w.log = append(w.log, next)
 	}
 	if n.acting {
+		if w.last().Shared.Reserved() && w.chance(10) { // its disk hangs during a step
+			standIn := newMover(n.mover.self, standInHost{n.mover.host, w}, n.mover.now)
+			_ = standIn.stepBlocked(w.t.Context(), w.last())
+		}
 		return
 	}
 	if !w.chance(3) {

@@ -43,7 +43,8 @@ type moverHost interface {
 //
 //   - A node mounts a disk only right after it has written a registry entry that names it as the server. That write
 //     also invalidates any earlier write of the node that is still in flight.
-//   - The server gives a disk away, by MoveFree or back to the source, only right after release has succeeded.
+//   - The server gives a disk away, by MoveFree or back to the source, only right after release has succeeded,
+//     unless the next server fences it.
 //   - Another node takes a disk only in the MoveFree step, or by fencing the server (takeover.go).
 //
 // The progress of a move is in the registry, so a restarted daemon resumes it. A mover is not safe for concurrent use.

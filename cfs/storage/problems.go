@@ -44,6 +44,9 @@ func (p *problems) set(source string, err error, advice string) {
 		p.bySource = map[string]api.PartInfo{}
 	}
 	p.bySource[source], p.summary = s, api.PartInfo{}
+	if err == nil {
+		delete(p.bySource, source)
+	}
 	for _, source := range slices.Sorted(maps.Keys(p.bySource)) {
 		s := p.bySource[source]
 		p.summary.Wrong = strings.Trim(p.summary.Wrong+"; "+s.Wrong, "; ")

@@ -1,16 +1,19 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"ssi/cfs/cfsd"
 	"ssi/cfs/internal/catalog"
+	"ssi/cfs/internal/stall"
 	"ssi/cfs/internal/supervise"
 	"ssi/cfs/mounts"
 	"ssi/cluster/ics"
@@ -64,8 +67,58 @@ func (mr *moveRunner) abandon(ctx context.Context, m cfsd.Mount) error {
 		len(successorsOf(mr.cluster.Self(), mr.host, catalog.FromPlan(m))) == 0 {
 		return errors.New("programs wait, because no other server is available")
 	}
-	mr.host.log.Warn("handing over a disk that hangs", "op", "takeover", "dir", m.Dir)
+	if m.Disk != "" {
+		mr.host.log.Warn("handing over a disk that hangs", "op", "takeover", "dir", m.Dir)
+	}
 	return mr.daemon.Mute(ctx, m.Name())
+}
+
+// watchStep runs a mover's step, and passes the disk on if it hangs meanwhile. The cfs daemon does not watch a disk
+// that is being mounted or unmounted.
+func (mr *moveRunner) watchStep(ctx context.Context, name string, step func()) {
+	standIn := newMover(mr.cluster.Self(), mr.host, time.Now)
+	report := func(silent time.Duration) {
+		if silent < stall.Threshold {
+			mr.host.blocked.Delete(name)
+			mr.problems.set("step "+name, nil, "")
+			return
+		}
+		mr.host.blocked.Store(name, true)
+		info, _ := mr.host.plannedDisk(name)
+		var err error
+		if silent >= hangTimeout && info.Node == mr.cluster.Self() {
+			ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+			defer cancel()
+			if err = mr.abandon(ctx, catalog.ToPlan(info)); err == nil {
+				err = standIn.stepBlocked(ctx, info)
+			}
+		}
+		err = errors.Join(fmt.Errorf("%s: %s", cmp.Or(info.Dir, name), cfsd.StalledMessage), err)
+		mr.problems.set("step "+name, err, stallAdvice)
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ended := make(chan struct{})
+	defer close(ended)
+	wg.Go(func() { stall.Watch(ctx, ended, func() stall.Sample { return mr.host.sample(name) }, report) })
+	step()
+}
+
+// sample examines the disk of the named file system, unless it is a mirror, whose legs watch their own disks.
+func (h *diskHost) sample(name string) stall.Sample {
+	info, _ := h.plannedDisk(name)
+	if info.Shared.Mirrored() {
+		return stall.Sample{}
+	}
+	device, err := os.Readlink(filepath.Join(mounts.DeviceDir, name))
+	if err != nil && info.Shared.Serial != "" { // the mover has yet to mount it
+		if all, _ := candidates(info.Shared); len(all) > 0 { // the mover reports errors
+			device = all[0]
+		}
+	}
+	s := stall.Read(stall.Number(device))
+	s.Probe = device
+	return s
 }
 
 // releaseAbandoned unmounts a disk that another node took over while it hung here.
@@ -88,7 +141,10 @@ func stillMounted(name string) bool {
 	return err != nil || disk.Dir != ""
 }
 
-func serveMounted(_ context.Context, name string) (bool, error) { return stillMounted(name), nil }
+func (h *diskHost) serveMounted(_ context.Context, name string) (bool, error) {
+	_, blocked := h.blocked.Load(name) // the mount table omits a disk that is being mounted or unmounted
+	return blocked || stillMounted(name), nil
+}
 
 // checkUnmounted returns an error if another member may still have a disk mounted from an earlier epoch. Only the
 // reservation stops the writes of such a mount.

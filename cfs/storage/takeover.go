@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"ssi/cfs/cfsd"
 	"ssi/internal/api"
 	"ssi/internal/id"
 )
@@ -105,6 +106,24 @@ func (m *mover) passOn(ctx context.Context, info api.MountInfo) error {
 	next := info
 	next.Move = api.DiskMove{From: m.self, To: successors[last.count%len(successors)], Step: api.MoveFree}
 	return m.host.write(ctx, info, next)
+}
+
+// stepBlocked passes on a reserved disk while another mover of this node is blocked on it. When that mover continues,
+// it has been fenced like a node that was paused.
+func (m *mover) stepBlocked(ctx context.Context, info api.MountInfo) error {
+	if info.Node == m.self && info.Move.Step == api.MoveFree {
+		return m.await(ctx, info)
+	}
+	delete(m.freeSince, info.Source)
+	if info.Node == m.self && info.Move.Step == api.MoveAsked {
+		next := info
+		next.Move.Step = api.MoveFree
+		return m.host.write(ctx, info, next)
+	}
+	if info.Node == m.self && info.Move.Step == api.MoveTaken && info.Move.From != m.self {
+		return m.fail(ctx, info, errors.New(cfsd.StalledMessage))
+	}
+	return m.passOn(ctx, info)
 }
 
 // successorsOf returns the nodes that can take over a disk from self.

@@ -13,9 +13,10 @@ import (
 func TestMachinesMirrorHungDisk(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	site := harness.Site{Count: 2, Voters: 1, Files: map[string]string{"usr/local/bin/count": syncedCounting}}
+	site := harness.Site{Count: 2, Voters: 1, Unencrypted: true,
+		Files: map[string]string{"usr/local/bin/count": syncedCounting}}
 	m := harness.StartSite(t, withMirror(t, site, "1, 2", "/dev/leg"))
-	initWithProfile(m, "wan")
+	m.InitClusterInCFS()
 	m.DirectNode(2).Start()
 	m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, "fuse.cfs")
 	inImages := func(n int, script string) { // a private mount, which ssi does not share

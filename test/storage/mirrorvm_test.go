@@ -56,7 +56,10 @@ func startMirrored(t *testing.T, s harness.Site, size int64, profile string) mir
 	t.Helper()
 	s.Count, s.Voters = 3, 3
 	m := mirrored{harness.StartSite(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size, nil}
-	initWithProfile(m.Machines, profile)
+	m.Must(m.First, "ssi cluster init --name vm --node 1 --profile "+profile)
+	m.WaitOutput(m.First, "test -e "+api.RootMark+" && echo rooted", "rooted")
+	m.First.Type("exit") // this login is older than the cluster
+	m.LogIn(m.First)
 	for n := 2; n <= 3; n++ {
 		m.legs[n] = harness.BlankImage(t, size)
 		m.servers[n] = m.DirectNode(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: harness.BlankImage(t, size)}} })
@@ -66,15 +69,6 @@ func startMirrored(t *testing.T, s harness.Site, size int64, profile string) mir
 	m.WaitOutput(m.First, "ssi onnode 3 "+harness.RootTypeCommand, "fuse.cfs")
 	m.WaitOutput(m.First, "ssi mounts", "in sync")
 	return m
-}
-
-// initWithProfile creates the cluster, and logs in to its root.
-func initWithProfile(m *harness.Machines, profile string) {
-	m.T.Helper()
-	m.Must(m.First, "ssi cluster init --name vm --node 1 --profile "+profile)
-	m.WaitOutput(m.First, "test -e "+api.RootMark+" && echo rooted", "rooted")
-	m.First.Type("exit") // this login is older than the cluster
-	m.LogIn(m.First)
 }
 
 // inTunnel returns a node's address in the tunnel.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/reserve/reservetest"
+	"ssi/cfs/rpc"
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
@@ -167,6 +168,81 @@ func TestHandoverKeepsReservation(t *testing.T) {
 	if lateWrite() == nil {
 		t.Error("the old server's mount accepted a write")
 	}
+}
+
+// hungDevice returns functions that start and end a hang of every open of node n's device.
+func (c standbyLab) hungDevice(n id.Node) (hang, release func()) {
+	c.T.Helper()
+	device, fake := c.path(n, "/dev/disk"+n.String()), c.path(n, "/dev/hung")
+	testkit.Must(c.T, os.WriteFile(fake, nil, 0o600))
+	group, err := unix.FanotifyInit(unix.FAN_CLASS_CONTENT|unix.FAN_CLOEXEC, unix.O_RDONLY)
+	testkit.Must(c.T, err)
+	unblock := sync.OnceFunc(func() { _ = unix.Close(group) })
+	c.T.Cleanup(unblock)
+	testkit.Must(c.T, unix.FanotifyMark(group, unix.FAN_MARK_ADD, unix.FAN_OPEN_PERM, unix.AT_FDCWD, fake))
+	swap := func() {
+		if err := unix.Renameat2(unix.AT_FDCWD, device, unix.AT_FDCWD, fake, unix.RENAME_EXCHANGE); err != nil {
+			c.T.Error(err)
+		}
+	}
+	return sync.OnceFunc(swap), func() { swap(); unblock() }
+}
+
+// expectHandover checks that server takes the disk while it hangs on victim, which cannot write to it afterwards.
+func (c standbyLab) expectHandover(victim, server id.Node, release func()) {
+	c.T.Helper()
+	c.WaitConsoleOutput(1, "ssi status", stalledMessage)
+	c.waitHolder(server)
+	c.WaitTallyProgress(1, 2)
+	written := c.ports[victim].Written()
+	release()
+	c.finish(server)
+	if late := c.ports[victim].Written() - written; late > 0 {
+		c.T.Errorf("%d writes of node %d reached the disk", late, victim)
+	}
+}
+
+// TestHandoverDuringMount: a disk that hangs after its next server has reserved it returns to the previous one.
+func TestHandoverDuringMount(t *testing.T) {
+	t.Parallel()
+	testkit.Long(t, "the hang lasts over 30 s")
+	c := startStandby(t, "[2, 3]")
+	hang, release := c.hungDevice(3)
+	c.array.With(func(*reservetest.Unit) { c.ports[3].OnCommand = hang })
+	c.StartJob(1, "move", "ssi cfs move /srv/d 3 2>&1 || :")
+	c.expectHandover(3, 2, release)
+	if out := c.WaitJob(1, "move"); !strings.Contains(out, "the disk stays with node 2") {
+		t.Errorf("the move ended with %q", out)
+	}
+}
+
+// TestHandoverDuringUnmount: a move completes although the disk hangs while the old server releases it.
+func TestHandoverDuringUnmount(t *testing.T) {
+	t.Parallel()
+	testkit.Long(t, "the hang lasts over 30 s")
+	c := startStandby(t, "[2, 3]")
+	hang, release := c.hungDevice(2)
+	stamp := func() string { return c.Must(2, "sh", "-c", "stat -c %X /run/ssi/cfs/cfs-2-*.disk/"+rpc.StateDir) }
+	before := stamp()
+	resume := c.StopDaemon(3, "cfs") // the move waits for the target's check, which follows that of the server
+	c.StartJob(1, "move", "ssi cfs move /srv/d 3")
+	testkit.Eventually(t, "the server has checked the disk", func() bool { return stamp() != before })
+	hang()
+	resume()
+	c.expectHandover(2, 3, release)
+	c.WaitJob(1, "move")
+}
+
+// TestHandoverIgnoresOtherDisks: the next server does not examine a disk with another WWID, which might hang. If it
+// read this one, it would find the same UUID twice.
+func TestHandoverIgnoresOtherDisks(t *testing.T) {
+	t.Parallel()
+	c := startStandby(t, "[2, 3]")
+	_, err := c.array.Plug(4, c.path(3, "/dev/another"))
+	testkit.Must(t, err)
+	c.Must(3, "sh", "-ec", "d=/sys/dev/block/$(stat -c %Hr:%Lr /dev/another); mount -t tmpfs none $d; echo naa.1 >$d/wwid")
+	c.Script(1, "ssi cfs move /srv/d 3")
+	c.finish(3)
 }
 
 // TestHandoverWithoutStandby: if no other node can take a hung disk, programs wait for it and can be killed.

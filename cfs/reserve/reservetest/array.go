@@ -35,6 +35,9 @@ type Array struct {
 
 // Port is how one life of a machine reaches an Array.
 type Port struct {
+	// OnCommand, if set within Array.With, is called before each reservation command.
+	OnCommand func()
+
 	array   *Array
 	machine int
 	loop    string // its device; it is not kept open, for its last close waits for this process
@@ -191,7 +194,13 @@ func (p *Port) serve() {
 		b := make([]byte, binary.Size(c))
 		if _, err := io.ReadFull(conn, b); err == nil && wire.Decode(b, &c) {
 			status := []byte{0}
-			if p.array.With(func(u *Unit) { err = u.Do(p.machine, c) }); err != nil {
+			p.array.With(func(u *Unit) {
+				if p.OnCommand != nil {
+					p.OnCommand()
+				}
+				err = u.Do(p.machine, c)
+			})
+			if err != nil {
 				status[0] = reserve.StatusConflict
 			}
 			_, _ = conn.Write(status)
