@@ -15,7 +15,7 @@ import (
 // watchDisk reports a leg's disk while it does not respond, and abandons it if it hangs, until ctx ends. It does not
 // take the leg's lock, whose holder may be blocked on the disk.
 func (m legMachine) watchDisk(ctx context.Context) {
-	stall.Watch(ctx, ctx.Done(), m.sample, func(silent time.Duration) {
+	stall.Watch(ctx, ctx.Done(), func() stall.Sample { return m.sample(m.disk()) }, func(silent time.Duration) {
 		m.set.legs[m.Device-firstMinor].stalled.Store(silent >= stall.Threshold)
 		var err error
 		if m.Stalled() {
@@ -44,8 +44,7 @@ func (m legMachine) disk() string {
 }
 
 // sample asks for a probe only while DRBD uses the disk, because a process cannot exit while its probe is blocked.
-func (m legMachine) sample() stall.Sample {
-	disk := m.disk()
+func (m legMachine) sample(disk string) stall.Sample {
 	s := stall.Read(stall.Number(disk))
 	if state, _ := m.State(); state.DiskInUse { // Leg.Step reports errors
 		s.Probe = disk
@@ -62,8 +61,9 @@ func (m legMachine) Drain(ctx context.Context) error {
 		if s, err := m.State(); err != nil || !s.DiskInUse {
 			return err
 		}
-		if !m.sample().Busy { // the requests wait for a lost path, or for room in DRBD's activity log
-			if stall.Probe(m.disk()); !m.sample().Busy {
+		// Requests that are not in flight wait for a lost path, or for room in DRBD's activity log.
+		if disk := m.Backing(); !m.sample(disk).Busy {
+			if stall.Probe(disk); !m.sample(disk).Busy {
 				return nil
 			}
 		}
