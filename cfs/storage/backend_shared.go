@@ -37,6 +37,9 @@ func (sharedBackend) hasData(api.MountInfo, id.Node) bool { return true }
 
 func (sharedBackend) find(_ context.Context, info api.MountInfo, unused bool) (string, error) {
 	device, err := findDevice(info.Shared)
+	if err == nil && info.Shared.Reserved() {
+		_, _, err = unitOf(device) // a move must be refused before the source unmounts
+	}
 	if err == nil && unused {
 		err = checkUnused(device)
 	}

@@ -62,6 +62,7 @@ type mirrorSet struct {
 		sync.Mutex
 		leg     *mirror.Leg
 		stalled atomic.Bool // not guarded by the lock; see watchDisk
+		probing atomic.Bool // see legMachine.probe
 	}
 }
 
@@ -245,7 +246,11 @@ func activeLegs() map[drbd.Device]drbd.State {
 // would otherwise hang.
 func (ms *mirrorSet) stopLegs(ctx context.Context, unmount func()) {
 	end := func(d drbd.Device, how func(context.Context) error) {
-		if err := ms.withLeg(int(d), func(*mirror.Leg) error { return how(ctx) }); err != nil {
+		err := mirror.ErrStalled
+		if !(legMachine{ms, d}).Stalled() {
+			err = ms.withLeg(int(d), func(*mirror.Leg) error { return how(ctx) })
+		}
+		if err != nil {
 			ms.log.Warn("cannot stop a mirror leg", "op", "mirror", "err", err)
 		}
 	}

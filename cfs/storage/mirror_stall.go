@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"ssi/cfs/internal/stall"
@@ -31,12 +32,15 @@ func (m legMachine) watchDisk(ctx context.Context) {
 	})
 }
 
-// disk returns the leg's attached disk, or else the one in its record, or "".
+// disk returns the leg's attached disk, or else the one that it would attach, or "".
 func (m legMachine) disk() string {
 	if attached := m.Backing(); attached != "" {
 		return attached
 	}
 	r, _ := m.Read() // Leg.Step reports errors
+	if i := slices.Index(r.Table.Servers, m.set.cluster.Self()); i >= 0 && i < len(r.Table.Devices) {
+		return r.Table.Devices[i]
+	}
 	if own, _ := r.Of(m.set.cluster.Self()); own != nil {
 		return own.Device
 	}
@@ -62,13 +66,33 @@ func (m legMachine) Drain(ctx context.Context) error {
 			return err
 		}
 		// Requests that are not in flight wait for a lost path, or for room in DRBD's activity log.
-		if disk := m.Backing(); !m.sample(disk).Busy {
-			if stall.Probe(disk); !m.sample(disk).Busy {
+		disk := m.Backing()
+		if before := m.sample(disk); !before.Busy && m.probe(ctx, disk) {
+			if after := m.sample(disk); !after.Busy && after.Advanced(before) { // else the statistics are off
 				return nil
 			}
 		}
 	}
 	return mirror.ErrStalled
+}
+
+// probe reports whether a read of the disk ends before ctx. At most one read for each leg stays blocked.
+func (m legMachine) probe(ctx context.Context, disk string) bool {
+	probing, done := &m.set.legs[m.Device-firstMinor].probing, make(chan struct{})
+	if probing.Swap(true) {
+		return false
+	}
+	go func() {
+		defer close(done)
+		stall.Probe(disk)
+		probing.Store(false)
+	}()
+	select {
+	case <-done:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // abort calls Abort once the disk has no requests.

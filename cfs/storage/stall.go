@@ -79,7 +79,6 @@ func (mr *moveRunner) watchStep(ctx context.Context, name string, step func()) {
 	standIn := newMover(mr.cluster.Self(), mr.host, time.Now)
 	report := func(silent time.Duration) {
 		if silent < stall.Threshold {
-			mr.host.blocked.Delete(name)
 			mr.problems.set("step "+name, nil, "")
 			return
 		}
@@ -96,6 +95,7 @@ func (mr *moveRunner) watchStep(ctx context.Context, name string, step func()) {
 		err = errors.Join(fmt.Errorf("%s: %s", cmp.Or(info.Dir, name), cfsd.StalledMessage), err)
 		mr.problems.set("step "+name, err, stallAdvice)
 	}
+	defer mr.host.blocked.Delete(name) // until then, a step that was blocked may still write
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ended := make(chan struct{})

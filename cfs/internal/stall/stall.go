@@ -26,6 +26,9 @@ type Sample struct {
 	Probe string
 }
 
+// Advanced reports whether the disk has completed a request since an earlier sample.
+func (s Sample) Advanced(earlier Sample) bool { return s.completed != earlier.completed }
+
 // parse returns the zero value if text is malformed.
 func parse(text string) Sample {
 	f := strings.Fields(text)
@@ -59,7 +62,7 @@ type meter struct {
 
 // check records a sample, and whether a probe is outstanding. It reports whether the disk looks idle.
 func (m *meter) check(now Sample, probing bool) (idle bool) {
-	progress, waiting := now.completed != m.last.completed, now.Busy || probing
+	progress, waiting := now.Advanced(m.last), now.Busy || probing
 	m.last = now
 	if m.silent += interval; progress || !waiting {
 		m.silent = 0
