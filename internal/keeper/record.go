@@ -24,22 +24,28 @@ func (s *Shelf) NewRecord() *Record { return &Record{shelf: s} }
 
 // Store atomically replaces the contents with data and duplicates of fds. After an error, the record is empty.
 func (r *Record) Store(data []byte, fds ...int) (err error) {
-	if r.shelf == nil {
-		return errors.ErrUnsupported
-	}
 	set, err := pack(data, fds)
 	defer CloseAll(set)
-	switch {
-	case err != nil:
+	if err != nil {
 		err = fmt.Errorf("store a record: %w", err)
-	case r.box == nil:
-		r.box, err = r.shelf.Put(set...)
-	default:
-		err = r.box.Replace(set...)
+	} else {
+		err = r.put(set)
 	}
 	if err != nil {
 		r.Drop()
 	}
+	return err
+}
+
+// put replaces the files in the record's box.
+func (r *Record) put(set []*os.File) (err error) {
+	switch {
+	case r.shelf == nil:
+		return errors.ErrUnsupported
+	case r.box != nil:
+		return r.box.Replace(set...)
+	}
+	r.box, err = r.shelf.Put(set...)
 	return err
 }
 
@@ -53,11 +59,7 @@ func pack(data []byte, fds []int) ([]*os.File, error) {
 	if err != nil {
 		return []*os.File{memory}, err
 	}
-	for some := range slices.Chunk(fds, MaxSet) {
-		if err = unix.Sendmsg(ends[1], []byte{0}, unix.UnixRights(some...), nil, 0); err != nil {
-			break
-		}
-	}
+	err = sendRights(ends[1], fds...)
 	return []*os.File{memory, os.NewFile(uintptr(ends[0]), "record")}, errors.Join(err, unix.Close(ends[1]))
 }
 
@@ -84,6 +86,7 @@ func (c *Client) Records(name string, take func(r *Record, data []byte, files []
 		failed = errors.Join(failed, err, notKept)
 		var files []*os.File
 		if len(set) > 1 {
+			awaitCapture(set[1])
 			files = slices.Concat(peek(set[1])...)
 		}
 		take(&Record{shelf: s, box: box}, data, files)

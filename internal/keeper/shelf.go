@@ -88,8 +88,11 @@ func peek(socket *os.File) (sets [][]*os.File) {
 	_ = sys.Control(socket, func(fd int) error {
 		oob := make([]byte, unix.CmsgSpace(4*MaxSet))
 		for err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, 0); err == nil; {
-			var n int
-			_, n, _, _, err = unix.Recvmsg(fd, make([]byte, 1), oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
+			var size, n int
+			size, n, _, _, err = unix.Recvmsg(fd, make([]byte, 1), oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
+			if size == 0 { // see Record.Capture
+				break
+			}
 			fds, _ := sys.Rights(oob[:max(n, 0)])
 			var files []*os.File
 			for _, fd := range fds {
@@ -135,7 +138,7 @@ func (b *Box) send(files []*os.File) (err error) {
 		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
 	}
 	if err == nil {
-		err = unix.Sendmsg(b.ends[1], []byte{0}, unix.UnixRights(fds...), nil, 0)
+		err = sendRights(b.ends[1], fds...)
 	}
 	if err != nil {
 		return fmt.Errorf("store files: %w", err)
@@ -158,7 +161,7 @@ func (s *Shelf) box() (b *Box, err error) {
 	if b.ends, err = queue(); err != nil {
 		return nil, err
 	}
-	if err := unix.Sendmsg(s.ends[1], []byte{0}, unix.UnixRights(b.ends[0]), nil, 0); err != nil {
+	if err := sendRights(s.ends[1], b.ends[0]); err != nil {
 		return nil, errors.Join(err, unix.Close(b.ends[0]), unix.Close(b.ends[1]))
 	}
 	return b, nil

@@ -51,6 +51,13 @@ func (f File) Fetch() (int, error) { return (f + ":0").Locate() }
 // Open opens a fifo in an access mode, without waiting and without a word to the role iod.
 func (f File) Open(mode int) (int, error) { return unix.Open(string(f), mode|unseen|unix.O_CLOEXEC, 0) }
 
+// OpenCall returns the system call that Open makes.
+func (f File) OpenCall(mode int) sys.Call {
+	dir := unix.AT_FDCWD
+	return sys.Call{Nr: unix.SYS_OPENAT, Args: [6]uint64{uint64(dir), 0, uint64(mode | unseen | unix.O_CLOEXEC)},
+		Mem: []sys.Memory{{Arg: 1, Data: append([]byte(f), 0)}}}
+}
+
 // unseen are flags of open(2) that no program has a reason to give together for a fifo.
 const unseen = unix.O_NONBLOCK | unix.O_NOATIME | unix.O_DSYNC | unix.O_NOCTTY
 

@@ -14,9 +14,6 @@ import (
 	"ssi/ipc/relay"
 )
 
-// expectTime is how long an adoption waits for the threads that are on their way to a proxy.
-const expectTime = 200 * time.Millisecond
-
 // adopt binds a listener that has followed its process. Of two sockets of one file the kernel finds the newer
 // (unix_find_socket_byinode), so it has the place of the proxy meanwhile: no other is made, and callers wait.
 func (s *sockets) adopt(ctx context.Context, a special.Adoption) (none struct{}, err error) {
@@ -30,12 +27,16 @@ func (s *sockets) adopt(ctx context.Context, a special.Adoption) (none struct{},
 		return none, fmt.Errorf("the file of %s: %w", a.Name, err)
 	}
 	defer func() { _ = unix.Close(file) }()
+	defer s.attempts.block(a.File)()
+	if err := s.awaitAttempts(ctx, a.File); err != nil {
+		return none, fmt.Errorf("connections to %s are being made: %w", a.Name, err)
+	}
 	call := relay.Call{Address: []byte(a.File)}
 	call.Type, _ = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE) // else it cannot be bound
 	for err = errClosed; errors.Is(err, errClosed); {
 		var p *proxy
 		if p, err = s.proxyFor(call); err == nil {
-			err = p.giveWay(ctx, func() error { return listenAt(a, fd, file) })
+			err = p.giveWay(func() error { return listenAt(a, fd, file) })
 		}
 	}
 	return none, err
@@ -56,22 +57,24 @@ func listenAt(a special.Adoption, fd, file int) error {
 	return special.SetHome(file, true)
 }
 
-// giveWay closes it, and has another socket bound before the next caller goes on. One that is on its way would find
-// that before it listens.
-func (p *proxy) giveWay(ctx context.Context, bind func() error) error {
+// awaitAttempts waits until the proxy has accepted the connections that have been made at the old home. Their threads
+// would otherwise find the adopted listener, and the server would get each connection twice.
+func (s *sockets) awaitAttempts(ctx context.Context, file special.File) error {
+	for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) {
+		if !s.attempts.pending(file) {
+			return nil
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// giveWay closes it, and has another socket bound before the next caller goes on.
+func (p *proxy) giveWay(bind func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return errClosed
 	}
 	defer p.close()
-	ctx, cancel := context.WithTimeout(ctx, expectTime)
-	defer cancel()
-	for range retry.Until(ctx, 100*time.Microsecond, expectTime/20) {
-		if len(p.expected) == 0 {
-			break
-		}
-		p.accept()
-	}
 	return bind()
 }

@@ -38,6 +38,7 @@ func TestCallerOf(t *testing.T) {
 		-1:                                       {kind: stream, unknown: true},
 	} {
 		got, err := callerOf(special.Use{TID: os.Getpid(), Arg: fd})
+		want.cookie = relay.Cookie(fd)
 		if want.who = got.who; err != nil || !reflect.DeepEqual(got, want) || got.who.PID != os.Getpid() {
 			t.Errorf("got %+v, %v; want %+v", got, err, want)
 		}

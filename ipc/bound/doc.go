@@ -10,7 +10,8 @@
 // A listener that migrates with its process is also bound to the same inode, and its new node becomes the home node
 // (adopt.go).
 //
-// There is no persistent state. The package queries the nodes to find the home node, and the proxy caches the result.
+// The package queries the nodes to find the home node, and the proxy caches the result. The next daemon takes over
+// the proxies and the connections that are being made (attempt.go, recovery.go).
 //
 // # Goroutines and locks
 //

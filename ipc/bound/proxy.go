@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/iod"
-	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/special"
 	"ssi/internal/sys"
@@ -39,17 +37,10 @@ type proxy struct {
 	listener *os.File
 	fd       int // of that
 	as       sys.Identity
-	expected []expected
+	record   *relay.Record // of the listener
 }
 
-// expected is a thread that is about to connect.
-type expected struct {
-	link  *relay.Link // nil: it is not made yet
-	who   sys.Identity
-	tid   int
-	call  string // in which it is
-	since time.Time
-}
+func (p *proxy) file() special.File { return special.File(p.call.Address) }
 
 // serves reports whether it is ready for a caller as it is.
 func (p *proxy) serves(c caller) bool {
@@ -58,8 +49,9 @@ func (p *proxy) serves(c caller) bool {
 	return c.kind == unix.SOCK_DGRAM && p.link != nil && !p.link.Ending()
 }
 
-// expect takes the link unless it fails.
-func (p *proxy) expect(link *relay.Link, who sys.Identity, tid int) (err error) {
+// expect makes the proxy ready for a thread, and reports whether that is going to use the link. If so, a datagram
+// proxy has taken the link.
+func (p *proxy) expect(link *relay.Link, tid int) (used bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.link != nil && p.link.Ending() {
@@ -67,33 +59,29 @@ func (p *proxy) expect(link *relay.Link, who sys.Identity, tid int) (err error) 
 	}
 	switch {
 	case p.closed:
-		return errClosed
+		return false, errClosed
 	case p.link != nil: // another sender was first
-		link.Close()
-		return nil
+		return false, nil
 	case p.listener == nil && p.atHome(): // since the caller has asked
-		if p.close(); link != nil {
-			link.Close()
-		}
-		return nil
+		p.close()
+		return false, nil
 	case p.listener == nil:
 		if err = p.open(link); err != nil {
 			p.close()
 		}
 	}
 	if err != nil || p.link != nil {
-		return err
+		return err == nil, err
 	}
 	if link != nil && (link.Peer.PID != p.as.PID || link.Peer.UID != p.as.UID || link.Peer.GID != p.as.GID) {
 		if err := relay.ListenAsSurrogate(link.Peer, p.fd, unix.SOMAXCONN); err != nil {
-			return err
+			return false, err
 		}
 		p.as = link.Peer
 	}
 	p.accept() // so what is left for this thread is of a call that has failed
-	p.forget(func(e expected) bool { return e.tid == tid })
-	p.expected = append(p.expected, expected{link, who, tid, special.Doing(tid), time.Now()})
-	return nil
+	p.sockets.attempts.abandon(p.file(), func(a *attempt) bool { return !a.busy && a.TID == tid && a.link != nil })
+	return true, nil
 }
 
 func (p *proxy) atHome() bool {
@@ -114,8 +102,9 @@ func (p *proxy) open(link *relay.Link) error {
 	if p.call.Type == unix.SOCK_DGRAM { // before it can be found
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	}
-	if err = cmp.Or(err, special.File(p.call.Address).Bind(fd, name)); err == nil && p.call.Type != unix.SOCK_DGRAM {
-		err = relay.ListenAsSurrogate(p.as, fd, unix.SOMAXCONN)
+	if err = cmp.Or(err, p.file().Bind(fd, name)); err == nil && p.call.Type != unix.SOCK_DGRAM {
+		p.record = p.sockets.relay.NewRecord(kind)
+		err = errors.Join(relay.ListenAsSurrogate(p.as, fd, unix.SOMAXCONN), p.record.Store(p.call, fd))
 	}
 	if err != nil {
 		_ = unix.Close(fd)
@@ -164,10 +153,7 @@ func (p *proxy) listen() {
 			return over()
 		})
 		p.mu.Lock()
-		p.forget(func(e expected) bool {
-			return over() || time.Since(e.since) > idleTime && special.Doing(e.tid) != e.call
-		})
-		if open = !over() && (p.accept() || used || len(p.expected) > 0); !open {
+		if open = !over() && (p.accept() || used || p.sockets.attempts.pending(p.file())); !open {
 			p.close()
 		}
 		p.mu.Unlock()
@@ -175,54 +161,50 @@ func (p *proxy) listen() {
 }
 
 // accept joins the connections that have come, and reports whether there were any.
+// It is called with mu.
 func (p *proxy) accept() (some bool) {
-	for ; ; some = true {
-		fd, _, err := unix.Accept4(p.fd, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
+	for ; p.listener != nil && !p.closed; some = true {
+		accepted, err := p.sockets.relay.Accept(p.fd, p.call)
 		if err != nil {
-			return some
+			break
 		}
-		who, _ := relay.PeerOf(fd)
-		var link *relay.Link
-		if i := slices.IndexFunc(p.expected, func(e expected) bool {
-			return e.who.PID == who.PID && e.who.EUID == who.EUID && e.who.EGID == who.EGID
-		}); i >= 0 {
-			link, who = p.expected[i].link, p.expected[i].who
-			p.expected = slices.Delete(p.expected, i, i+1)
-		}
-		if link != nil {
-			_ = link.Join(relay.End{FD: fd}) // else the program sees a peer that has closed
-		} else {
-			p.sockets.wg.Go(func() { p.connectLate(fd, who) })
-		}
+		p.sockets.join(p.file(), accepted)
 	}
+	return some
 }
 
-// connectLate makes the far connection for one that has been made here, to which an error is the end of the file.
-func (p *proxy) connectLate(fd int, who sys.Identity) {
-	call := p.call
-	call.Who = who
-	ctx, cancel := p.sockets.host.WithTimeout(iod.ThroughOutages(p.sockets.ctx), time.Minute)
+// join relays a connection that a proxy has accepted. After an error, the program sees a peer that has closed.
+func (s *sockets) join(file special.File, accepted *relay.Setup) {
+	accepted.Call.Who, _ = relay.PeerOf(accepted.End())
+	dialer := accepted
+	if accepted.Node == 0 { // else the previous daemon has found no attempt
+		if a := s.attempts.take(file, accepted.Call.Who); a != nil && a.link != nil {
+			_ = accepted.Join(a.link, relay.End{})
+			return
+		} else if a != nil {
+			dialer = a.setup
+		}
+	}
+	s.wg.Go(func() { s.connectLate(accepted, dialer) })
+}
+
+// connectLate dials the link of a connection that has already been accepted. The two Setups may be the same.
+func (s *sockets) connectLate(accepted, dialer *relay.Setup) {
+	ctx, cancel := s.host.WithTimeout(iod.ThroughOutages(s.ctx), time.Minute)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-		link, _, err := p.sockets.dial(ctx, id.Node(p.home.Load()), call)
+		link, _, err := s.dial(ctx, dialer.Node, dialer.Call, dialer.Dial)
 		if link != nil {
-			_ = link.Join(relay.End{FD: fd})
+			_ = accepted.Join(link, relay.End{})
 			return
 		} else if !errors.Is(err, unix.EAGAIN) {
 			break
 		}
 	}
-	_ = unix.Close(fd)
-}
-
-func (p *proxy) forget(over func(expected) bool) {
-	p.expected = slices.DeleteFunc(p.expected, func(e expected) bool {
-		is := over(e)
-		if is && e.link != nil {
-			e.link.Close()
-		}
-		return is
-	})
+	if s.ctx.Err() == nil { // else the next daemon continues
+		dialer.Close()
+		accepted.Close()
+	}
 }
 
 // close takes it out of the table; a listener ends by itself. It is called with mu, and may be called again.
@@ -234,9 +216,12 @@ func (p *proxy) close() {
 		_ = p.listener.SetDeadline(time.Now()) // which wakes its goroutine
 	}
 	s := p.sockets
+	if s.ctx.Err() == nil { // else the next daemon takes over
+		p.record.Drop()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.proxies, special.File(p.call.Address))
+	delete(s.proxies, p.file())
 	s.shares.Remove(p.call.Who.UID)
 	s.wg.Done()
 }

@@ -16,8 +16,8 @@
 //
 // Data in flight when the last reader closes is kept for the next reader (leftover.go).
 //
-// Ownership is recorded in a file under /run, so it survives a daemon restart. Package relay restores links and
-// leftover data.
+// Ownership is recorded in a file under /run, so it survives a daemon restart. Package relay restores links,
+// leftover data, the opens in progress, and the links that are being dialed (dial.go).
 //
 // # Goroutines and locks
 //

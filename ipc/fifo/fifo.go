@@ -44,6 +44,7 @@ type fifos struct {
 	readers *names.Table    // who has readers; a node that is asked and has none gives its seat up
 	ctx     context.Context // ends with run
 	stop    context.CancelFunc
+	running chan struct{} // closed by run, when all state has been restored
 	wg      sync.WaitGroup
 
 	mu      sync.Mutex
@@ -96,12 +97,14 @@ func (w *flow) ending() bool { return w.over || w.Ending() }
 
 // New makes the part of the role.
 func New(h *iod.Host, r *relay.Relay) iod.Part {
-	s := &fifos{host: h, relay: r, table: map[special.File]*fifo{}}
+	s := &fifos{host: h, relay: r, table: map[special.File]*fifo{}, running: make(chan struct{})}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.seats, s.readers = names.New(h, "fifo-seat", s.seated), names.New(h, "fifo-readers", s.stays)
 	s.recall()
 	r.Handle(kind, s.admit)
 	r.HandleRestore(kind, s.restore)
+	r.HandleSetups(kind, s.restoreSetup)
+	relay.HandleRecords(r, kind, s.restoreDoor)
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
 	h.Transport.Handle(methodResume, ics.Unary(s.resume))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))
@@ -112,6 +115,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 }
 
 func (s *fifos) run(ctx context.Context) error {
+	close(s.running)
 	<-ctx.Done()
 	s.mu.Lock()
 	s.stop()
@@ -136,6 +140,7 @@ func (s *fifos) get(file special.File) *fifo {
 	if f == nil {
 		f = &fifo{file: file, name: kind, inlets: map[*relay.Link]*flow{}, dialing: make(chan struct{}, 1),
 			leftovers: map[id.Node]*leftover{}, admitting: make(chan struct{}, 1)}
+		f.readers, f.writers = door{fifos: s, fifo: f}, door{fifos: s, fifo: f}
 		s.table[file] = f
 	}
 	f.users++
@@ -146,6 +151,7 @@ func (s *fifos) put(f *fifo) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if f.users--; f.users == 0 && f.seat == noSeat && len(f.writers.openers) == 0 {
+		f.readers.record.Drop()
 		delete(s.table, f.file)
 		if f.charged {
 			s.entries.Remove(f.uid)
@@ -181,8 +187,8 @@ func (s *fifos) prepare(ctx context.Context, u special.Use) error {
 	ctx = iod.ThroughOutages(ctx)
 	s.mu.Lock()
 	for _, f := range s.table { // its last call is over
-		f.readers.remove(u.TID)
-		f.writers.remove(u.TID)
+		f.readers.remove(u.TID, u.ID)
+		f.writers.remove(u.TID, u.ID)
 	}
 	s.mu.Unlock()
 	who, err := proc.IdentityOf(u.TID)
@@ -259,11 +265,13 @@ type seatNote struct {
 	Seat    seat     `json:"seat"`
 	Readers []opener `json:"readers"` // that may be blocked in their open: nothing else shows these
 	UID     uint32   `json:"uid,omitempty"`
+	// Superseded says that the door's record has the readers, and unlike this file omits those that are through.
+	Superseded bool `json:"superseded,omitempty"`
 }
 
 // note stores a seat.
 func (f *fifo) note() error {
-	text, err := json.Marshal(seatNote{f.seat, f.readers.openers, f.uid})
+	text, err := json.Marshal(seatNote{f.seat, f.readers.openers, f.uid, f.readers.record.Persistent()})
 	if err == nil {
 		err = os.WriteFile(f.seatFile(), text, 0o600)
 	}
@@ -301,7 +309,9 @@ func (s *fifos) recall() {
 		text, _ := os.ReadFile(f.seatFile())
 		note := seatNote{Seat: theSeat}
 		_ = json.Unmarshal(text, &note) // it was killed while it wrote
-		f.seat, f.readers.openers = note.Seat, note.Readers
+		if f.seat = note.Seat; !note.Superseded {
+			f.readers.openers = note.Readers
+		}
 		f.charged, f.uid = true, note.UID
 		s.entries.Add(f.uid)
 		s.put(f)

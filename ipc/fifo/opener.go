@@ -13,10 +13,12 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/special"
 	"ssi/internal/sys"
+	"ssi/ipc/relay"
 )
 
 // opener is a thread that has been let go on with its open, and may still be in it.
 type opener struct {
+	ID    uint64 `json:"id"` // see special.Use
 	TID   int    `json:"tid"`
 	Call  string `json:"call"`
 	Ticks int    `json:"ticks"` // of the processor, that it had used by then
@@ -26,7 +28,7 @@ type opener struct {
 }
 
 func newOpener(u special.Use) opener {
-	o := opener{TID: u.TID, Call: u.Call, Ticks: ticks(u.TID), PathAt: u.PathAt}
+	o := opener{ID: u.ID, TID: u.TID, Call: u.Call, Ticks: ticks(u.TID), PathAt: u.PathAt}
 	o.Path = o.path()
 	return o
 }
@@ -60,30 +62,88 @@ func ticks(tid int) (sum int) {
 type door struct {
 	openers []opener
 	partner *os.File // an end that lets them through, however soon the link ends for which they were woken; or nil
+
+	fifos  *fifos
+	fifo   *fifo
+	record *relay.Record // keeps the openers and the partner for the next daemon; may be nil
 }
 
-// add adds one, for whom the partner of those that are through is not.
+// doorNote is the note of a door's record.
+type doorNote struct {
+	File    special.File
+	Writers bool
+	Openers []opener
+}
+
+// add adds an opener unless it is already there. It does not get the partner of those that are through.
 func (d *door) add(o opener) {
-	d.remove(o.TID)
-	d.busy()
-	d.openers = append(d.openers, o)
+	d.remove(o.TID, o.ID)
+	if d.busy(); !slices.ContainsFunc(d.openers, func(old opener) bool { return old.TID == o.TID }) {
+		d.openers = append(d.openers, o)
+		d.store()
+	}
 }
 
-// remove forgets the earlier call of a thread.
-func (d *door) remove(tid int) {
-	if i := slices.IndexFunc(d.openers, func(o opener) bool { return o.TID == tid }); i >= 0 {
-		d.openers = slices.Delete(d.openers, i, i+1)
+// remove forgets a thread's call, unless that has the given special.Use.ID.
+func (d *door) remove(tid int, current uint64) {
+	if d.forget(func(o opener) bool { return o.TID == tid && (o.ID != current || current == 0) }) {
 		d.busy()
 	}
 }
 
 // busy forgets those that are through, and reports whether any are left.
 func (d *door) busy() bool {
-	if d.openers = slices.DeleteFunc(d.openers, opener.through); len(d.openers) == 0 {
+	d.forget(opener.through)
+	return len(d.openers) > 0
+}
+
+// forget removes the openers that match, and reports whether there were any. Without openers, it closes the partner.
+func (d *door) forget(match func(opener) bool) bool {
+	before := len(d.openers)
+	if d.openers = slices.DeleteFunc(d.openers, match); len(d.openers) < before {
+		d.store()
+	}
+	if len(d.openers) == 0 {
 		_ = d.partner.Close()
 		d.partner = nil
 	}
-	return len(d.openers) > 0
+	return len(d.openers) < before
+}
+
+// store updates the record.
+func (d *door) store() {
+	if len(d.openers) == 0 {
+		d.record.Drop()
+		return
+	} else if d.record == nil {
+		d.record = d.fifos.relay.NewRecord(kind)
+	}
+	note := doorNote{d.fifo.file, d == &d.fifo.writers, d.openers}
+	var err error
+	if d.partner == nil {
+		err = d.record.Store(note)
+	} else {
+		err = sys.Control(d.partner, func(fd int) error { return d.record.Store(note, fd) })
+	}
+	if err != nil {
+		d.fifos.host.Log.Warn("an open would not survive a crash of iod", "op", kind, "name", d.fifo.name, "err", err)
+	}
+}
+
+// restoreDoor takes over a door of the previous daemon.
+func (s *fifos) restoreDoor(record *relay.Record, note doorNote, fds []int) {
+	f := s.get(note.File)
+	defer s.put(f)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	d := &f.readers
+	if note.Writers {
+		d = &f.writers
+	}
+	d.record.Drop()
+	if d.record, d.openers = record, note.Openers; len(fds) > 0 {
+		s.holdPartner(f, d, fds[0])
+	}
 }
 
 // busy is door.busy for who has not mu.
@@ -112,6 +172,13 @@ func (s *fifos) openPartner(f *fifo, d *door, mode int) error {
 	if d.partner != nil {
 		return unix.Close(fd)
 	}
+	s.holdPartner(f, d, fd)
+	d.store()
+	return nil
+}
+
+// holdPartner makes fd the partner of a door until its openers are through. It is called with mu.
+func (s *fifos) holdPartner(f *fifo, d *door, fd int) {
 	d.partner = os.NewFile(uintptr(fd), kind)
 	s.start(f, func() {
 		for range retry.Until(s.ctx, 100*time.Microsecond, 10*time.Millisecond) {
@@ -122,7 +189,6 @@ func (s *fifos) openPartner(f *fifo, d *door, mode int) error {
 			}
 		}
 	})
-	return nil
 }
 
 // inode names a file on this node.

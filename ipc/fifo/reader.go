@@ -152,16 +152,16 @@ func (s *fifos) dialed(f *fifo, n id.Node) bool {
 	return f.seat == theSeat
 }
 
-// openSink opens a fifo for a writer of another node. ENXIO says that there is no reader.
-func (s *fifos) openSink(f *fifo, from id.Node) (int, error) {
+// openSink opens a fifo for a writer of another node. ENXIO says that there is no reader. setup may be nil.
+func (s *fifos) openSink(f *fifo, from id.Node, setup *relay.Setup) (int, error) {
 	if !s.dialed(f, from) {
 		return -1, unix.ENXIO
 	}
 	if s.busy(&f.readers) { // from the moment that a reader wakes, there must be a writer
-		both, _ := f.file.Open(unix.O_RDWR) // then the next one fails, too
+		both, _ := setup.Open(f.file.OpenCall(unix.O_RDWR)) // then the next one fails, too
 		defer func() { _ = unix.Close(both) }()
 	}
-	fd, err := f.file.Open(unix.O_WRONLY)
+	fd, err := setup.Open(f.file.OpenCall(unix.O_WRONLY))
 	if errors.Is(err, unix.ENOENT) {
 		return -1, unix.ENXIO
 	} else if err != nil {
@@ -186,7 +186,7 @@ func (s *fifos) admit(ctx context.Context, c relay.Call) (end relay.End, err err
 	end = s.sink(f, c.From)
 	end.Settled = func() { <-f.admitting }
 	if err = errors.Join(s.closeAbandoned(ctx, f, c.From), s.pruneLeftovers(ctx, f)); err == nil {
-		end.FD, err = s.openSink(f, c.From)
+		end.FD, err = s.openSink(f, c.From, c.Setup)
 	}
 	if err != nil {
 		end.Settled()
@@ -224,7 +224,7 @@ func (s *fifos) sink(f *fifo, from id.Node) relay.End {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			opening := f.readers.busy()
-			// The link calls More only after an event. Closing a partner causes one, but none survives a restart.
+			// The link calls More only after an event. Closing a partner causes one.
 			if opening && f.readers.partner == nil {
 				s.start(f, func() { _ = s.openPartner(f, &f.readers, unix.O_RDWR) }) // else the next write ends it
 			}
@@ -249,7 +249,7 @@ func (s *fifos) reads(ctx context.Context, file *wrapperspb.StringValue) (*wrapp
 	f := s.get(special.File(file.GetValue()))
 	defer s.put(f)
 	from := ics.Caller(ctx)
-	fd, err := s.openSink(f, from.Node)
+	fd, err := s.openSink(f, from.Node, nil)
 	return wrapperspb.Bool(err == nil && unix.Close(fd) == nil), nil
 }
 

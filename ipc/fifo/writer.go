@@ -168,47 +168,6 @@ func (s *fifos) stopped(w *flow) bool {
 	return !open && !w.over
 }
 
-// dial makes the link unless there is one, or no reader, or no writer. Of the last two it has to be sure before it
-// opens their partner: called says that there is a reader, and else there is a writer.
-func (s *fifos) dial(ctx context.Context, f *fifo, to id.Node, who sys.Identity, called bool) (err error) {
-	select {
-	case f.dialing <- struct{}{}:
-		defer func() { <-f.dialing }()
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	s.mu.Lock()
-	linked, opening, name := f.outlet != nil, f.writers.busy(), f.name
-	if s.mu.Unlock(); linked {
-		return nil
-	}
-	fd := -1
-	defer func() { _ = unix.Close(fd) }()
-	if called && !opening {
-		if fd, err = f.file.Open(unix.O_RDONLY); err != nil || !written(fd) {
-			return nothingIf(err, unix.ENOENT)
-		}
-	}
-	link, err := s.relay.Dial(ctx, to, relay.Call{Kind: kind, Address: []byte(f.file), Name: name, Who: who})
-	if err != nil {
-		return nothingIf(err, unix.ENXIO, iod.ErrGone)
-	}
-	if fd < 0 {
-		fd, err = f.file.Open(unix.O_RDONLY)
-	}
-	// The link ends by POLLHUP, which a fifo shows only to who has seen a writer.
-	if err == nil {
-		err = errors.Join(f.touch(), s.usher(f, &f.writers, unix.O_RDONLY))
-	}
-	if err != nil {
-		link.Close()
-		return nothingIf(err, unix.ENOENT)
-	}
-	end := s.source(f, to)
-	end.FD, fd = fd, -1
-	return link.Join(end)
-}
-
 // nothingIf is nil for the errors after which the kernel knows what to do.
 func nothingIf(err error, harmless ...error) error {
 	for _, e := range harmless {

@@ -304,7 +304,7 @@ func (s *senders) of(name string) (*file, error) {
 	if s.mu.Unlock(); f != nil {
 		return f.file, nil
 	}
-	end, err := s.link.dialHere(s.closed)
+	end, err := s.link.dialHere(s.closed, nil)
 	if err != nil {
 		return nil, err
 	}

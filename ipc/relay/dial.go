@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -20,21 +21,33 @@ import (
 
 // Dial has a node make the far end of a link, which the caller must Join or Close. ctx bounds only that. sys.Errno of
 // the error is for the program: that of the Dialer, ENOBUFS at a limit, ECONNREFUSED if the node does not answer.
+// A crash of the daemon closes the far end; see Setup.Dial.
 func (r *Relay) Dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
-	l, err := r.dial(ctx, n, c)
-	if err != nil {
-		return nil, fmt.Errorf("connect to %s on node %d: %w", c.Name, n, err)
-	}
-	return l, nil
-}
-
-func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 	ctx, cancel := r.host.WithTimeout(iod.ThroughOutages(ctx), dialTime)
 	defer cancel()
+	s := r.NewSetup(c)
+	l, err := s.dial(ctx, n)
+	if err != nil {
+		s.Close()
+	}
+	return l, err
+}
+
+// Dial is like Relay.Dial, but has no time limit of its own. If ctx ends or the daemon dies, another call for the same
+// node gets the same far end. The link closes the Setup when it is joined or closed.
+func (s *Setup) Dial(ctx context.Context, n id.Node) (*Link, error) {
+	s.Node = n
+	if err := cmp.Or(s.record.Store(s.SetupState, s.fds...), s.relay.host.AwaitMembership(ctx)); err != nil {
+		return nil, err
+	}
+	return s.dial(iod.ThroughOutages(ctx), n)
+}
+
+func (s *Setup) dial(ctx context.Context, n id.Node) (*Link, error) {
+	r, c := s.relay, s.Call
 	l := r.newLink(n, c)
-	if r.storesLinks() && (c.Type != unix.SOCK_DGRAM || r.restorers[c.Kind] != nil) {
-		l.number = rand.Uint64() | 1
-		defer r.announce(l.number)()
+	if l.setup = s; r.storesLinks() && (c.Type != unix.SOCK_DGRAM || r.restorers[c.Kind] != nil) {
+		l.number = s.Number
 	}
 	answer, err := l.ask(ctx)
 	switch {
@@ -52,21 +65,9 @@ func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 	}
 	if err != nil {
 		ics.Abort(l.stream)
-		return nil, err
+		return nil, fmt.Errorf("connect to %s on node %d: %w", c.Name, n, err)
 	}
 	return l, nil
-}
-
-// announce lists a link as being dialed until done is called.
-func (r *Relay) announce(number uint64) (done func()) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.dialing[number] = true
-	return func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		delete(r.dialing, number)
-	}
 }
 
 // ask sends the request for a link, again if the answer is lost.
@@ -96,17 +97,24 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 	if proto.Unmarshal(header, &request) != nil {
 		return
 	}
-	if l, err := r.hold(from.Node, request.Link); err == nil { // its answer was lost; both directions will resume
-		l.users.Done()
-		_, _ = s.Write(appendMessage(nil, frameAnswer, l.answer(nil))) // on failure the node asks again
-		return
-	}
 	l := r.newLink(from.Node, callFromWire(&request, from.Node))
 	if l.number, l.resumable = request.Link, request.Link != 0 && r.storesLinks(); !l.resumable {
 		l.number = rand.Uint64()
+	} else if l.setup = r.claim(from.Node, l.number); l.setup == nil {
+		return // the node asks again
+	}
+	if made, err := r.hold(from.Node, request.Link); err == nil { // its answer was lost; both directions will resume
+		made.users.Done()
+		l.setup.Close()
+		_, _ = s.Write(appendMessage(nil, frameAnswer, made.answer(nil))) // on failure the node asks again
+		return
 	}
 	l.receiveOn(s)
-	end, err := l.dialHere(ctx)
+	end, err := l.farEnd(ctx)
+	if err != nil && ctx.Err() != nil && l.setup != nil {
+		l.setup.awaitRedial()
+		return
+	}
 	if err == nil {
 		l.Peer, _ = PeerOf(end.FD) // only a connection of unix(7) has one
 		_, l.PeerName = usock.Names(end.FD)
@@ -116,6 +124,7 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 			defer l.Close()
 		}
 	}
+	l.setup.Close()
 	_, _ = s.Write(appendMessage(nil, frameAnswer, l.answer(err))) // on failure the next read fails too
 	if err == nil {
 		l.out.CompareAndSwap(nil, &output{Stream: s})
@@ -124,15 +133,28 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 	}
 }
 
+// farEnd is dialHere for a new link, unless the previous daemon has made its connection.
+func (l *Link) farEnd(ctx context.Context) (end End, err error) {
+	if !l.setup.connected() {
+		if end, err = l.dialHere(ctx, l.setup); err == nil || !l.setup.connected() {
+			return end, err
+		}
+	}
+	end.FD, err = dup(l.setup.End())
+	return end, err
+}
+
 // dialHere calls the Dialer of a link that another node has dialed.
-func (l *Link) dialHere(ctx context.Context) (End, error) {
+func (l *Link) dialHere(ctx context.Context, setup *Setup) (End, error) {
 	dial := l.relay.dialers[l.call.Kind]
 	if dial == nil {
 		return End{}, unix.ECONNREFUSED
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
-	return dial(ctx, l.call)
+	call := l.call
+	call.Setup = setup
+	return dial(ctx, call)
 }
 
 func (l *Link) request() *relaypb.Request {

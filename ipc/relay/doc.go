@@ -13,6 +13,7 @@
 // ends, and each program sees a dead peer.
 //
 //	relay.go, dial.go                 listing, dialing and accepting links
+//	setup.go, record.go               storing links while they are made, and other state of callers
 //	resume.go                         acknowledgements and reconnection
 //	recovery.go, attachment.go        storing links, and taking over those of the previous daemon
 //	transit.go                        storing descriptors while they are passed
@@ -37,7 +38,7 @@
 // # Limits
 //
 // The package allows maxLinks links and in-flight descriptors, maxDatagram bytes per message, and maxSenders datagram
-// senders that can receive replies. Dialing times out after dialTime, except in a network outage. A resumable link
+// senders that can receive replies. Relay.Dial times out after dialTime, except in a network outage. A resumable link
 // stops reading at journal.Window undelivered bytes.
 //
 // A link must never continue after dropping a descriptor or part of a stream, or let a program see the daemon as its

@@ -46,18 +46,18 @@ func PeerOf(fd int) (sys.Identity, error) {
 	return identityFromWire(&relaypb.Identity{Pid: c.Pid, Uid: c.Uid, Gid: c.Gid, Groups: groups}), nil
 }
 
-// Connect makes a socket of unix(7) of a type, and connects it as who. The name is a path in the role's mounts, or
-// abstract after "@". It does not wait: EAGAIN says that the backlog is full.
-func Connect(who sys.Identity, kind int, name string) (int, error) {
-	fd, err := unix.Socket(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+// Connect makes a socket of unix(7) for a call, and connects it as c.Who. The name is a path in the daemon's mounts,
+// or abstract after "@". It does not wait: EAGAIN says that the backlog is full.
+func Connect(c Call, name string) (int, error) {
+	fd, err := c.Setup.Socket(unix.AF_UNIX, c.Type)
 	if err != nil {
 		return -1, err
 	}
-	if connectSurrogate(who, fd, name) {
+	if connectSurrogate(c.Who, fd, name) {
 		return fd, nil
 	}
 	address := addressOf(name)
-	if _, err = as(who, sys.Call{Nr: unix.SYS_CONNECT, Args: [6]uint64{uint64(fd), 0, uint64(len(address))},
+	if _, err = as(c.Who, sys.Call{Nr: unix.SYS_CONNECT, Args: [6]uint64{uint64(fd), 0, uint64(len(address))},
 		Mem: []sys.Memory{{Arg: 1, Data: address}}}); err != nil {
 		_ = unix.Close(fd)
 		return -1, err

@@ -44,6 +44,7 @@ type Link struct {
 	call     Call
 	dialed   bool // by this node
 	number   uint64
+	setup    *Setup     // is closed when the link has its side; may be nil
 	frames   *frames    // reads stream; nil until a recovered link has reconnected
 	reading  sync.Mutex // is held from reading a datagram until it is sent
 	writing  sync.Mutex
@@ -102,6 +103,7 @@ func (l *Link) take(e End) error {
 		e.close()
 		return err
 	}
+	l.setup.Close()
 	if e.Pending.Close(); e.Joined != nil {
 		e.Joined(l)
 	}
@@ -153,6 +155,7 @@ func (l *Link) abort(cause error) {
 }
 
 func (l *Link) finish() {
+	l.setup.Close()
 	l.users.Wait()
 	closeAll(&l.peeked)
 	closeAll(&l.fetched)

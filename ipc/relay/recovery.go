@@ -113,7 +113,7 @@ func (r *Relay) Recover() (err error) {
 	for _, set := range attachments {
 		err = errors.Join(err, r.reattach(set))
 	}
-	return errors.Join(err, r.host.Keep.PutShelf(storedLinks, r.shelf))
+	return errors.Join(err, r.host.Keep.PutShelf(storedLinks, r.shelf), r.recoverRecords())
 }
 
 // stored is a link that was found in the descriptor store.

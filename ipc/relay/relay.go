@@ -37,6 +37,7 @@ type Call struct {
 	Type    int    // of the socket; 0 for a pipe
 	Who     sys.Identity
 	From    id.Node // set for the Dialer
+	Setup   *Setup  `json:"-"` // with which the Dialer creates its descriptors; may be nil
 }
 
 // Dialer makes the far end of a link. A unix.Errno in its error is that of Dial. For datagrams it is called for each
@@ -98,17 +99,24 @@ type Relay struct {
 
 	attachments attachmentShares
 
-	mu      sync.Mutex
-	users   rate.Shares // counts links by the user who dialed
-	links   map[uint64]*Link
-	dialing map[uint64]bool // the numbers of links that wait for their answer
-	offers  map[uint64]offer
+	records          *keeper.Shelf // nil before Recover
+	recordKinds      map[string]func(*Record, []byte, []int) error
+	recordsWithFiles atomic.Int64
+	resumers         map[string]func(*Setup)
+
+	mu     sync.Mutex
+	users  rate.Shares // counts links by the user who dialed
+	links  map[uint64]*Link
+	setups map[uint64]*Setup
+	offers map[uint64]offer
 }
 
 // New answers other nodes. inView calls a function on a thread that has the mounts of users.
 func New(h *iod.Host, inView func(func() error) error) *Relay {
 	r := &Relay{host: h, inView: inView, links: map[uint64]*Link{}, offers: map[uint64]offer{},
-		dialing: map[uint64]bool{}, restorers: map[string]Restorer{}}
+		setups: map[uint64]*Setup{}, restorers: map[string]Restorer{}, resumers: map[string]func(*Setup){},
+		recordKinds: map[string]func(*Record, []byte, []int) error{}}
+	HandleRecords(r, kindSetup, r.restoreSetup)
 	r.dialers = map[string]Dialer{kindPassed: r.takeOffer}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	h.Transport.HandleBulk(streamName, r.answer)
@@ -241,9 +249,9 @@ func (r *Relay) deaf(_ context.Context, number *wrapperspb.UInt64Value) (*emptyp
 	return &emptypb.Empty{}, nil
 }
 
-// InUse reports whether there is a link. A daemon of an earlier release would not resume it.
+// InUse reports whether there is a link or a stored descriptor, which an earlier release would not take over.
 func (r *Relay) InUse() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.links)+len(r.offers) > 0
+	return len(r.links)+len(r.offers)+len(r.setups) > 0 || r.recordsWithFiles.Load() > 0
 }

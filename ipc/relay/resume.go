@@ -114,7 +114,7 @@ func (l *Link) hold() error {
 func (r *Relay) hold(n id.Node, number uint64) (*Link, error) {
 	r.linkOffer(n, number)
 	r.mu.Lock()
-	l, dialing := r.links[number], r.dialing[number]
+	l, dialing := r.links[number], r.setups[number] != nil
 	r.mu.Unlock()
 	switch {
 	case l != nil && l.node == n:

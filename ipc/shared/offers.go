@@ -152,9 +152,9 @@ func (s *Sockets) connect(ctx context.Context, c relay.Call) (end relay.End, err
 func connect(ctx context.Context, t tops, name string, c relay.Call) (fd int, err error) {
 	who := sys.Credentials{UID: c.Who.EUID, GID: c.Who.EGID, Groups: c.Who.Groups}
 	if usock.Abstract(name) {
-		return relay.Connect(c.Who, c.Type, name)
+		return relay.Connect(c, name)
 	} else if isPort(name) {
-		return connectTCP(ctx, who, netip.MustParseAddrPort(name)) // it is an offer of this node
+		return connectTCP(ctx, c.Setup, who, netip.MustParseAddrPort(name)) // it is an offer of this node
 	}
 	var file int
 	if err = sys.As(who, func() (err error) { // its directories may be less open here
@@ -167,19 +167,19 @@ func connect(ctx context.Context, t tops, name string, c relay.Call) (fd int, er
 	if c.Who.EUID == 0 { // its own kernel has judged it by the proxy's mode, and its capabilities
 		c.Who.Caps = overrule
 	}
-	return relay.Connect(c.Who, c.Type, relay.PathOf(file))
+	return relay.Connect(c, relay.PathOf(file))
 }
 
 // connectTCP makes a connection that belongs to the client's user, as ident and rules of netfilter may ask.
-func connectTCP(ctx context.Context, who sys.Credentials, to netip.AddrPort) (int, error) {
-	fd, address, err := socketFor(to)
+func connectTCP(ctx context.Context, setup *relay.Setup, who sys.Credentials, to netip.AddrPort) (int, error) {
+	fd, address, err := socketFor(setup, to)
 	if err != nil {
 		return -1, err
 	}
 	if err = unix.Fchown(fd, int(who.UID), int(who.GID)); err == nil {
 		err = unix.Connect(fd, address)
 	}
-	for errors.Is(err, unix.EINPROGRESS) && ctx.Err() == nil {
+	for (errors.Is(err, unix.EINPROGRESS) || errors.Is(err, unix.EALREADY)) && ctx.Err() == nil {
 		if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, 100); n > 0 {
 			err = unix.Connect(fd, address)
 		}
@@ -191,12 +191,12 @@ func connectTCP(ctx context.Context, who sys.Credentials, to netip.AddrPort) (in
 	return fd, nil
 }
 
-// socketFor makes a socket of TCP for an address.
-func socketFor(a netip.AddrPort) (fd int, address unix.Sockaddr, err error) {
+// socketFor makes a socket of TCP for an address. setup may be nil.
+func socketFor(setup *relay.Setup, a netip.AddrPort) (fd int, address unix.Sockaddr, err error) {
 	family := unix.AF_INET6
 	if address = (&unix.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port())}); a.Addr().Is4() {
 		family, address = unix.AF_INET, &unix.SockaddrInet4{Addr: a.Addr().As4(), Port: int(a.Port())}
 	}
-	fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	fd, err = setup.Socket(family, unix.SOCK_STREAM)
 	return fd, address, err
 }

@@ -67,12 +67,17 @@ func choose(offers []far, has id.Node) (_ far, ok bool) {
 	return offers[i], true
 }
 
-// place gives each name the proxy that it is to have, and returns why some have none.
-func (s *Sockets) place(ctx context.Context, t tops, v survey, others map[string][]far) map[string]error {
+// place gives each name the proxy that it is to have, and returns why some have none. heard is the nodes whose
+// offers are in others.
+func (s *Sockets) place(ctx context.Context, t tops, v survey, others map[string][]far,
+	heard map[id.Node]bool) map[string]error {
 	s.placing.Lock()
 	defer s.placing.Unlock()
 	troubles := map[string]error{}
 	for name, p := range s.proxies {
+		if s.unconfirmed(p, heard) {
+			continue
+		}
 		want, ok := choose(others[name], p.node)
 		if displaced := !p.stands(t); displaced || !ok || want.node != p.node || !proto.Equal(want.Offer, p.Offer) {
 			if s.remove(name); displaced && isPath(name) { // a server that is not behind the gate is about to bind

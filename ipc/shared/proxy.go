@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -27,16 +28,18 @@ const (
 // proxy has the name of another node's socket on this one.
 type proxy struct {
 	far
-	inode    uint32
-	dir      int // of its file; -1: it has none
-	file     unix.Stat_t
-	listener *os.File    // nil for datagrams
-	link     *relay.Link // of these
+	inode     uint32
+	dir       int // of its file; -1: it has none
+	file      unix.Stat_t
+	listener  *os.File    // nil for datagrams
+	link      *relay.Link // of these
+	record    *relay.Record
+	inherited bool // see Sockets.unconfirmed
 }
 
 // newProxy binds one and serves it, until its close.
 func (s *Sockets) newProxy(ctx context.Context, t tops, f far) (*proxy, error) {
-	p := &proxy{far: f, dir: -1}
+	p := &proxy{far: f, dir: -1, record: s.links.NewRecord(kind)}
 	fd, err := p.bind(t)
 	if err != nil {
 		return nil, err
@@ -49,13 +52,13 @@ func (s *Sockets) newProxy(ctx context.Context, t tops, f far) (*proxy, error) {
 		dialing, cancel := context.WithTimeout(ctx, dialTime)
 		defer cancel()
 		if p.link, err = s.links.Dial(dialing, f.node, p.call(server)); err == nil {
-			err = p.link.Join(relay.End{FD: fd})
+			err = errors.Join(p.store(fd), p.link.Join(relay.End{FD: fd}))
 		} else {
 			_ = unix.Close(fd)
 		}
 	} else {
 		p.listener = os.NewFile(uintptr(fd), "proxy")
-		if err = relay.Listen(server, fd, unix.SOMAXCONN); err == nil {
+		if err = errors.Join(relay.Listen(server, fd, unix.SOMAXCONN), p.store(fd)); err == nil {
 			s.wg.Go(func() { s.accept(ctx, p) })
 		}
 	}
@@ -73,7 +76,7 @@ func (p *proxy) bind(t tops) (fd int, err error) {
 		fd, err = unix.Socket(unix.AF_UNIX, int(p.Type)|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	} else if a, _ := netip.ParseAddrPort(name); !a.Addr().IsLoopback() {
 		err = unix.EINVAL
-	} else if fd, address, err = socketFor(a); err == nil {
+	} else if fd, address, err = socketFor(nil, a); err == nil {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // it is a socket
 	}
 	if err != nil {
@@ -110,7 +113,7 @@ func (p *proxy) stands(t tops) bool {
 
 // is reports whether a file is its own. The number of that is not given out again while the socket is open.
 func (p *proxy) is(st *unix.Stat_t) bool {
-	return st.Dev == p.file.Dev && st.Ino == p.file.Ino && (p.link == nil || st.Ctim == p.file.Ctim)
+	return st.Dev == p.file.Dev && st.Ino == p.file.Ino && (p.Type != unix.SOCK_DGRAM || st.Ctim == p.file.Ctim)
 }
 
 // close returns when its name is free.
@@ -123,7 +126,7 @@ func (p *proxy) close() {
 		}
 		_ = unix.Close(p.dir)
 	}
-	if p.link != nil {
+	if p.record.Drop(); p.link != nil {
 		p.link.Close()
 	} else if p.listener != nil {
 		_ = p.listener.Close()
@@ -134,16 +137,16 @@ func (p *proxy) close() {
 func (s *Sockets) accept(ctx context.Context, p *proxy) {
 	conn, err := p.listener.SyscallConn()
 	for dialing := make(chan struct{}, maxDialing); err == nil; {
-		var fd int
+		var client *relay.Setup
 		var failed error
 		dialing <- struct{}{}
 		err = conn.Read(func(listener uintptr) bool {
-			fd, _, failed = unix.Accept4(int(listener), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
+			client, failed = s.links.Accept(int(listener), p.call(relay.Nobody()))
 			return !errors.Is(failed, unix.EAGAIN)
 		})
 		if err == nil && failed == nil {
 			s.wg.Go(func() {
-				s.carry(ctx, p, fd)
+				s.carry(ctx, p.node, client)
 				<-dialing
 			})
 		} else if <-dialing; err == nil {
@@ -153,12 +156,13 @@ func (s *Sockets) accept(ctx context.Context, p *proxy) {
 }
 
 // carry joins a client with the server, or closes its connection.
-func (s *Sockets) carry(ctx context.Context, p *proxy, fd int) {
-	link, err := s.links.Dial(ctx, p.node, p.call(clientOf(fd, string(p.Name))))
+func (s *Sockets) carry(ctx context.Context, server id.Node, client *relay.Setup) {
+	client.Call.Who = clientOf(client.End(), string(client.Call.Address))
+	link, err := client.Dial(ctx, server)
 	if err == nil {
-		err = link.Join(relay.End{FD: fd})
-	} else {
-		_ = unix.Close(fd)
+		err = client.Join(link, relay.End{})
+	} else if ctx.Err() == nil { // else the next daemon continues
+		client.Close()
 	}
 	if err != nil {
 		s.host.Log.Debug("refused a client of a shared socket", "op", "sockets", "err", err)

@@ -51,6 +51,7 @@ type Sockets struct {
 	proxies   map[string]*proxy
 	binding   map[string]int // how many calls of bind(2) are under way
 	displaced map[string]time.Time
+	inherited inherited
 
 	mu           sync.Mutex
 	changed      chan struct{} // closed by update
@@ -84,7 +85,11 @@ func New(h *iod.Host, links *relay.Relay, inView func(func() error) error) (iod.
 		s.kept.Listeners = map[uint32]*Listener{}
 	}
 	s.rules = decodeRules(s.kept.Rules)
+	s.inherited.datagrams = map[string]*relay.Link{}
 	links.Handle(kind, s.connect)
+	links.HandleRestore(kind, s.restoreLink)
+	links.HandleSetups(kind, func(client *relay.Setup) { s.inherited.clients = append(s.inherited.clients, client) })
+	relay.HandleRecords(links, kind, s.restoreProxy)
 	h.Calls.Handle(nrBind, s.bind)
 	h.Transport.Handle(methodExchange, ics.Unary(s.exchange))
 	h.API.Handle(methodHere, api.Limited(true, api.Answers(s.here)))
@@ -92,6 +97,7 @@ func New(h *iod.Host, links *relay.Relay, inView func(func() error) error) (iod.
 }
 
 func (s *Sockets) run(ctx context.Context) error {
+	s.resume(ctx)
 	s.wg.Go(func() { s.followRules(ctx) })
 	s.wg.Go(func() { s.followMembers(ctx) })
 	for timer := time.NewTimer(0); ctx.Err() == nil; {
@@ -108,8 +114,12 @@ func (s *Sockets) run(ctx context.Context) error {
 		timer.Reset(pause)
 	}
 	s.placing.Lock()
-	for name := range s.proxies {
-		s.remove(name)
+	for name, p := range s.proxies {
+		if !p.record.Persistent() {
+			s.remove(name)
+		} else if p.listener != nil {
+			_ = p.listener.Close() // the next daemon takes over
+		}
 	}
 	s.placing.Unlock()
 	s.wg.Wait()
@@ -180,7 +190,11 @@ func (s *Sockets) round(ctx context.Context) bool {
 	v, err := look(rs, t, listeners, proxies, owners.listener)
 	maps.DeleteFunc(s.owners, func(inode uint32, _ *Listener) bool { return !v.inodes[inode] })
 	var others map[string][]far
+	heard := map[id.Node]bool{}
 	s.update(func() {
+		for n, p := range s.peers {
+			heard[n] = p.offers != nil || p.absent
+		}
 		others, s.tops, s.wrong = s.farOffers(), t, ""
 		switch {
 		case err != nil:
@@ -199,7 +213,7 @@ func (s *Sockets) round(ctx context.Context) bool {
 		s.offer(v.offers)
 	})
 	s.save()
-	troubles := s.place(ctx, t, v, others)
+	troubles := s.place(ctx, t, v, others, heard)
 	list := s.describe(v, others, troubles)
 	s.update(func() {
 		s.offer(s.offers) // also none are news at first

@@ -58,3 +58,25 @@ until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, f
 		c.WaitOutput(n, `echo journals: $(ls -l /proc/$(pgrep -P 1 -xf 'ssi iod')/fd | grep -c ssi-relay)`, "journals: 0")
 	}
 }
+
+// TestConnectsSurvive kills iod while sockets are being connected and FIFOs opened. No call may fail, and no program
+// may see a peer that did not exist.
+func TestConnectsSurvive(t *testing.T) {
+	t.Parallel()
+	for range harness.Rounds(1, 10) { // in one lab, PID 1 would delay further restarts
+		t.Run("lab", func(t *testing.T) {
+			c := harness.StartCFS(t, 3)
+			flows := c.StartConnects()
+			for _, victims := range [][]id.Node{{2}, {3}, {2}, {3}, {2, 3}, {3, 2}} {
+				flows.AwaitProgress()
+				for _, n := range victims {
+					c.KillDaemon(n, "iod")
+				}
+			}
+			flows.Stop()
+			for _, n := range []id.Node{2, 3} {
+				c.WaitOutput(n, `echo left: $(grep -c 'listener$\|@streams\|@datagrams' /proc/net/unix)`, "left: 0")
+			}
+		})
+	}
+}

@@ -1,0 +1,38 @@
+package keeper
+
+import (
+	"runtime"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// storeUID is the user who is charged for stored descriptors. The kernel counts descriptors in flight by the sender's
+// real UID, and refuses more to a process whose user has more than its RLIMIT_NOFILE (too_many_unix_fds in
+// net/unix/af_unix.c). A process with this UID could signal a daemon during sendRights, so it lies above the ranges
+// that shadow, systemd and SSSD allocate, and is not the 4294967294 of NFS.
+const storeUID = 4294967000
+
+// sendRights queues descriptors on a socket, in messages of up to MaxSet.
+func sendRights(socket int, fds ...int) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	// setresuid(2) also resets the file system UID. It fails in a user namespace that lacks storeUID.
+	fsuid, _ := unix.SetfsuidRetUid(-1)
+	if len(fds) > 0 && fsuid == 0 && unix.Getuid() == 0 && unix.Geteuid() == 0 && setRealUID(storeUID) {
+		defer setRealUID(0) // always permitted, because that is the effective UID
+	}
+	for some := range slices.Chunk(fds, MaxSet) {
+		if err := unix.Sendmsg(socket, []byte{0}, unix.UnixRights(some...), nil, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// setRealUID changes the real UID of this thread only.
+func setRealUID(uid uintptr) bool {
+	const unchanged = 1<<32 - 1
+	_, _, e := unix.RawSyscall(unix.SYS_SETRESUID, uid, unchanged, unchanged)
+	return e == 0
+}
