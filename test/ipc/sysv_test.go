@@ -51,6 +51,7 @@ func TestSysV(t *testing.T) {
 	c.Subtest("undo after setuid", sysvUndoAfterSetuid)
 	c.Subtest("undo before wait", sysvUndoBeforeWait)
 	c.Subtest("SETVAL during a move", sysvSetDuringMove)
+	c.Subtest("a crash during a move", sysvCrashDuringMove)
 	c.Subtest("a frozen node", sysvFrozenNode)
 	c.Subtest("daemons die", sysvDaemonsDie)
 	c.Subtest("a node dies", sysvNodeDies)

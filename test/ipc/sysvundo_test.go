@@ -1,6 +1,9 @@
 package ipc_test
 
-import "ssi/test/harness"
+import (
+	"ssi/internal/api"
+	"ssi/test/harness"
+)
 
 // sysvUndoAfterExec takes a semaphore with SEM_UNDO, executes a program on another node and gives it back there. Nothing
 // is left to undo. If the two adjustments were applied separately, one would be clamped at each limit of the value.
@@ -60,4 +63,25 @@ before = connections()
 os.write(w, b"x"), until(lambda: connections() > before)
 call("semctl", s, 0, SETVAL, 5), os.kill(iod, signal.SIGCONT)
 child.result(), until(lambda: values(s, 2)[1] == 0), print(values(s, 2))`)+"; ipcrm -a", `^\(5, 0\)\n$`)
+}
+
+// sysvCrashDuringMove kills iod while it takes the adjustments of a process that leaves, and while it returns them.
+func sysvCrashDuringMove(c *harness.Cluster) {
+	c.Expect(nil, withSysV(`N = 150
+def daemon(name): return int(subprocess.check_output(["localview", "pgrep", "-o", "-P", "1", "-xf", "ssi " + name]))
+for returns in False, True:
+    s = call("semget", 0, N + 1, 0o600)
+    semop(s, *[(n, 5, 0) for n in range(N)])
+    child = Child(lambda: (semop(s, *[(n, 1, UNDO) for n in range(N)]), returns and migrate(2), semop(s, (N, -1, 0)),
+        migrate(1 if returns else 2), semop(s, (N, -1, 0))))
+    def waits(): until(lambda: call("semctl", s, N, GETNCNT) == 1)
+    waits()
+    iod, others = daemon("iod"), (os.getpid(), daemon("rexecd"))
+    semop(s, (0, 1, 0), (0, -1, 0), (N, 1, 0))
+    while returns and call("semctl", s, 0, GETPID) in others: pass
+    while not os.path.exists(f"`+api.SysVUndo+`{child.pid}"): pass
+    os.kill(iod, signal.SIGKILL), waits(), print(set(values(s, N + 1)[:N]))
+    semop(s, (N, 1, 0)), child.result()
+    until(lambda: not os.path.exists(f"`+api.SysVUndo+`{child.pid}") and values(s, N + 1)[N - 1] < 6)
+    print(set(values(s, N + 1)[:N]))`)+"; ipcrm -a", `^(\{6\}\n\{5\}\n){2}$`)
 }

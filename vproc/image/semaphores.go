@@ -1,7 +1,6 @@
 package image
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
@@ -58,8 +57,7 @@ func passUndo(pid int, do sys.Semop, all []sys.Adjustment, pass func() error) er
 	if len(reset) == 0 {
 		return err
 	}
-	return errors.Join(err, do.Clear(reset),
-		askIOD(context.Background(), api.MethodClearUndo, api.Undo{PID: int32(pid), All: reset}, nil))
+	return errors.Join(err, do.Clear(reset), askUndo(api.MethodClearUndo, pid, reset, nil))
 }
 
 // keepUndo gives adjustments to the role. With an error it returns those that this has not taken.
@@ -67,9 +65,8 @@ func keepUndo(pid int, all []sys.Adjustment) (rest []sys.Adjustment, err error) 
 	if len(all) == 0 {
 		return nil, nil
 	}
-	err = askIOD(context.Background(), api.MethodKeepUndo, api.Undo{PID: int32(pid), All: all}, &rest)
-	if err != nil {
-		return all, err
+	if rest, err = giveToIOD(pid, all); err != nil {
+		return rest, err
 	} else if len(rest) > 0 {
 		return rest, fmt.Errorf("iod cannot store the adjustments of semaphore set %d", rest[0].Set)
 	}
@@ -112,8 +109,7 @@ func CheckUndo(p *inject.Process, uid, gid uint32) error {
 }
 
 func resumeUndo(pid int, do sys.Semop) error {
-	var all []sys.Adjustment
-	err := askIOD(context.Background(), api.MethodListUndo, api.Undo{PID: int32(pid)}, &all)
+	all, err := listInIOD(pid)
 	if err != nil { // an older iod lacks the method; takeUndo reports other errors
 		return takeUndo(pid, do)
 	}
@@ -121,8 +117,7 @@ func resumeUndo(pid int, do sys.Semop) error {
 }
 
 func takeUndo(pid int, do sys.Semop) error {
-	var all []sys.Adjustment
-	err := askIOD(context.Background(), api.MethodTakeUndo, api.Undo{PID: int32(pid)}, &all)
+	all, err := takeFromIOD(pid)
 	if errors.Is(err, errNoRole) {
 		return nil
 	}

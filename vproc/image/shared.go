@@ -32,6 +32,11 @@ var errNoRole = errors.New("distributed shared memory is not available on this n
 func askIOD(ctx context.Context, method string, params, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, sharedTime)
 	defer cancel()
+	return callIOD(ctx, method, params, reply)
+}
+
+// callIOD is askIOD without the time limit.
+func callIOD(ctx context.Context, method string, params, reply any) error {
 	c, err := api.DialPath(ctx, keeper.IODSocket)
 	if err != nil {
 		return errNoRole
