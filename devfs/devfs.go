@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -56,6 +57,7 @@ type Devices struct {
 	hasCUSE  func() bool
 	nbd      func() *nbd.Driver // nil if there is none
 	left     []leftover
+	relays   atomic.Int32 // that are copying
 
 	ctx context.Context
 	wg  sync.WaitGroup
@@ -106,7 +108,7 @@ func New(c Config) (*Devices, error) {
 		d.log.Debug("writes to disks of other nodes may stall when memory is short", "err", err)
 	}
 	d.server = remote.NewServer(remote.Config{Dev: "/dev", Sys: "/sys", Nodes: h, Shelf: own,
-		Wait: c.Wait, Log: h.Log, FencedSince: h.FencedSince})
+		Wait: c.Wait, Log: h.Log, FencedSince: h.FencedSince, Sections: &h.Sections})
 	d.server.Register(h.Transport)
 	h.API.Handle(api.MethodDevices, api.Limited(false, api.Answers(d.inventory)))
 	if err := errors.Join(h.Keep.Replace(keptOwn, own, d.server.Adopt),
@@ -376,3 +378,6 @@ func (d *Devices) InUse() bool {
 	d.mu.Unlock()
 	return open > 0 || d.server.InUse()
 }
+
+// Volatile reports whether a controlling terminal is relayed. Its data in transit is not stored.
+func (d *Devices) Volatile() bool { return d.relays.Load() > 0 }

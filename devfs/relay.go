@@ -59,6 +59,7 @@ func (d *Devices) useRelay(ctx context.Context, r *fuse.Request, n *inode, calle
 		return "", err
 	}
 	defer n.unlock()
+	defer d.Host.Sections.Enter(nil)()
 	var slave *os.File
 	var err error
 	if n.relay == nil {
@@ -152,6 +153,7 @@ func (y *relay) follow(ctx context.Context, size bool) error {
 func (d *Devices) startRelay(n *inode, y *relay) {
 	device, _ := pty.Device(y.master) // else no process is found to have it
 	n.relay = y
+	d.relays.Add(1)
 	n.terminal.Store(int32(device))
 	ctx, stop := context.WithCancel(d.ctx)
 	var wg sync.WaitGroup
@@ -169,6 +171,7 @@ func (d *Devices) startRelay(n *inode, y *relay) {
 		}
 	})
 	d.wg.Go(func() {
+		defer d.relays.Add(-1)
 		defer wg.Wait()
 		defer stop()
 		for {

@@ -50,7 +50,8 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	add("the recovery of sockets and FIFOs", nil, links.Recover())
 
 	devices, err := newDevices(h)
-	add("devices", []iod.Part{{Name: "devices", Run: devices.Run, InUse: devices.InUse}}, err)
+	add("devices", []iod.Part{{Name: "devices", Run: devices.Run, InUse: devices.InUse,
+		Volatile: devices.Volatile}}, err)
 
 	h.API.Handle(special.MethodWake, special.Serve(func(_ context.Context, w futex.Word) error { return w.Wake() }))
 	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, unix.MADV_WIPEONFORK, postcopy.WipeOnFork)
@@ -76,8 +77,8 @@ func newObjects(h *iod.Host) ([]iod.Part, error) {
 	files := devshm.New(h, pages, func(ctx context.Context, f func() error) error {
 		return procfs.AwaitView(ctx, h.Keep, f)
 	})
-	parts := []iod.Part{{Name: "shared memory", Run: pages.Run, InUse: pages.InUse},
-		{Name: "segments", Run: segments.Run}, files.Part()}
+	parts := []iod.Part{{Name: "shared memory", Run: pages.Run, InUse: pages.InUse, Volatile: pages.Volatile},
+		{Name: "segments", Run: segments.Run, Volatile: segments.Volatile}, files.Part()}
 	objects, err := sysv.New(h, launcher, segments)
 	if err != nil {
 		launcher.Close()

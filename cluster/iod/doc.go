@@ -11,6 +11,8 @@
 // A node has no iod if it or its PID 1 runs a version without one. Its kernel then handles the calls locally, and
 // Host.Call reports this to other nodes.
 //
+// For an upgrade, iod exits between critical sections (retire.go, sections.go).
+//
 // # Goroutines and locks
 //
 // Run starts a goroutine per subsystem, one that receives updates from the node daemon, and those of the transport,

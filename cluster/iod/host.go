@@ -48,6 +48,10 @@ type Host struct {
 	Calls     *gate.Desk
 	// API is keeper.IODSocket, to which all users may connect.
 	API *api.Server
+	// Sections delay the exit for an upgrade. HandedOver says that the previous daemon has exited in that way, so a
+	// request that it has left unanswered has not entered its section.
+	Sections   Sections
+	HandedOver bool
 
 	slots       slotTable
 	certificate []byte                                       // of this node

@@ -23,7 +23,7 @@ const (
 	slotTries = 16
 )
 
-// Once is like Call for a request that must not run twice. If iod on node n restarts during the call, Once fails
+// Once is like Call for a request that must not run twice. If iod on node n crashes during the call, Once fails
 // and the request may have run.
 func (h *Host) Once(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
 	return h.callInSlot(ctx, n, method, req, reply, false)
@@ -112,10 +112,12 @@ func (h *Host) HandleOnce(serving context.Context, method string, handler ics.Ha
 	}
 	h.Transport.Handle(method, handler)
 	h.Transport.Handle(method+slotSuffix, func(ctx context.Context, _ []byte) (proto.Message, error) {
+		defer h.Sections.Enter(nil)()
 		return wrapperspb.UInt64(h.slots.create(ics.Caller(ctx).Node)), nil
 	})
 	h.Transport.Handle(method+onceSuffix,
 		ics.Unary(func(ctx context.Context, r *wrapperspb.BytesValue) (proto.Message, error) {
+			defer h.Sections.Enter(nil)()
 			return h.slots.run(ctx, ics.Caller(ctx).Node, r.GetValue(), detached)
 		}))
 }

@@ -12,7 +12,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -39,7 +38,6 @@ const (
 	spareProcessors = 6
 	reportTime      = 2 * time.Second
 	startTime       = 2 * time.Second
-	quietTime       = time.Second / 3
 	endTime         = 3 * time.Second
 )
 
@@ -54,8 +52,10 @@ type Part struct {
 	Run func(ctx context.Context) error
 	// Status is what `cluster -v` shows of it, if anything. It must be quick.
 	Status func() api.PartInfo
-	// InUse reports whether a program would lose something if the daemon exited now. It must be quick.
+	// InUse reports whether a program would lose something if release e6d5524d took over now. It must be quick.
 	InUse func() bool
+	// Volatile is the same for this release, apart from Host.Sections.
+	Volatile func() bool
 }
 
 // Missing stands for a part that could not be made.
@@ -102,10 +102,14 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	case <-ctx.Done():
 	}
 	if err == nil {
-		unused := make(chan struct{})
-		wg.run("retirement", func() { h.awaitUnused(ctx, retired, parts, unused) })
+		exit := make(chan struct{})
+		wg.run("retirement", func() {
+			if h.awaitRetirement(ctx, retired, parts) {
+				close(exit)
+			}
+		})
 		select {
-		case <-unused:
+		case <-exit:
 			return nil // as by a kill: the next life goes on with all
 		case <-ctx.Done():
 			if signalled.Err() == nil {
@@ -153,21 +157,6 @@ func (g *group) names() (all []string) {
 	return all
 }
 
-// awaitUnused closes unused when the role is to retire, has nothing in use, and no node has called for quietTime.
-func (h *Host) awaitUnused(ctx context.Context, retired <-chan os.Signal, parts []Part, unused chan<- struct{}) {
-	select {
-	case <-retired:
-	case <-ctx.Done():
-	}
-	for calls := h.Transport.Served(); retry.Pause(ctx, quietTime) == nil; calls = h.Transport.Served() {
-		if !slices.ContainsFunc(parts, func(p Part) bool { return p.InUse != nil && p.InUse() }) &&
-			calls == h.Transport.Served() {
-			close(unused)
-			return
-		}
-	}
-}
-
 // newHost makes what lasts as long as the process.
 func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 	ident, err := cluster.ReadIdentity(stateDir)
@@ -192,6 +181,9 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		return nil, err
 	}
 	h.Keep.StartHeartbeat()
+	if err := h.takeOver(); err != nil {
+		return nil, fmt.Errorf("%s: %w", handoverFile, err)
+	}
 	pipe, err := h.Keep.Take(keptCallsIn)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", keptCallsIn, err)

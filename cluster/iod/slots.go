@@ -2,10 +2,12 @@ package iod
 
 import (
 	"context"
+	"encoding/json"
 	"math/rand/v2"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"ssi/cluster/ics"
 	"ssi/internal/errno"
@@ -30,7 +32,7 @@ type slotTable struct {
 }
 
 type nodeSlots struct {
-	last uint64 // starts at random, so that the next iod rejects this one's slots
+	last uint64 // starts at random, so that slots are rejected after a crash
 	all  map[uint64]*slotResult
 }
 
@@ -93,4 +95,52 @@ func (t *slotTable) run(ctx context.Context, from id.Node, req []byte, handler i
 	case <-ctx.Done():
 		return nil, errno.New(errno.Timeout, "", 0, "the attempt ended before the request: %w", context.Cause(ctx))
 	}
+}
+
+// storedSlots is a nodeSlots in the handover file.
+type storedSlots struct {
+	Last uint64
+	All  map[uint64]storedResult
+}
+
+type storedResult struct {
+	Seq   uint64
+	Reply []byte
+}
+
+// encode returns the table, without the slots whose last request has failed. No request may be running.
+func (t *slotTable) encode() []byte {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	nodes := map[id.Node]storedSlots{}
+	for n, own := range t.nodes {
+		nodes[n] = storedSlots{own.last, map[uint64]storedResult{}}
+		for slot, result := range own.all {
+			if reply, err := proto.Marshal(result.reply); err == nil && result.err == nil {
+				nodes[n].All[slot] = storedResult{result.seq, reply}
+			}
+		}
+	}
+	text, _ := json.Marshal(nodes) // it has only numbers and bytes
+	return text
+}
+
+// decode fills an unused table with the result of encode.
+func (t *slotTable) decode(text []byte) error {
+	var nodes map[id.Node]storedSlots
+	if err := json.Unmarshal(text, &nodes); err != nil {
+		return err
+	}
+	done := make(chan struct{})
+	close(done)
+	t.nodes = map[id.Node]*nodeSlots{}
+	for n, stored := range nodes {
+		t.nodes[n] = &nodeSlots{last: stored.Last, all: map[uint64]*slotResult{}}
+		for slot, result := range stored.All {
+			reply := new(emptypb.Empty)
+			reply.ProtoReflect().SetUnknown(result.Reply) // so it encodes to the same bytes
+			t.nodes[n].all[slot] = &slotResult{seq: result.Seq, done: done, reply: reply}
+		}
+	}
+	return nil
 }

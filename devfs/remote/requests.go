@@ -123,11 +123,12 @@ func (x *session) read(ctx context.Context, fd int, n note, size int, wait bool)
 		}
 	}
 	for tries := 0; ; tries++ {
+		leave := x.s.c.Sections.Enter(nil)
 		ret := x.try(ctx, n, func() (int, error) { return unix.Read(fd, n.data()[:size]) })
-		if ret == interrupted {
-			return ret
+		if ret != interrupted {
+			n.set(ret)
 		}
-		if n.set(ret); ret != again || !wait {
+		if leave(); ret != again || !wait {
 			return ret
 		}
 		if tries > 0 {
@@ -149,6 +150,7 @@ func (x *session) write(ctx context.Context, fd int, n note, data []byte, wait b
 		return done
 	}
 	for {
+		leave := x.s.c.Sections.Enter(nil)
 		ret := x.try(ctx, n, func() (int, error) { return unix.Write(fd, data[max(done, 0):]) })
 		if ret >= 0 {
 			done = max(done, 0) + ret
@@ -156,6 +158,7 @@ func (x *session) write(ctx context.Context, fd int, n note, data []byte, wait b
 			done = ret
 		}
 		n.set(done)
+		leave()
 		// The short write of another device, such as a tape at its end, is its last word.
 		if more := ret == again || ret > 0 && x.class() == class.Terminal; !wait || !more || done == int64(len(data)) {
 			return done
@@ -189,6 +192,7 @@ func (x *session) control(ctx context.Context, fd int, id uint64, data []byte) (
 			return n.result(), bytes.Clone(arg[:sizes.Out])
 		}
 	}
+	defer x.s.c.Sections.Enter(nil)()
 	clear(arg[copy(arg, c.Input):max(sizes.In, sizes.Out)])
 	var done int
 	err = x.s.as(ctx, c.Caller, func() (err error) {

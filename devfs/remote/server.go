@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/rate"
@@ -45,6 +46,8 @@ type Config struct {
 	Log      *slog.Logger
 	// FencedSince, if set, is iod.Host.FencedSince. Sessions do not expire during an outage.
 	FencedSince func(time.Time) bool
+	// Sections, if set, has the calls into character devices, whose results an exit would lose.
+	Sections *iod.Sections
 }
 
 // Server has the devices of this node open for others.
@@ -68,6 +71,9 @@ type key struct {
 
 // NewServer makes one.
 func NewServer(c Config) *Server {
+	if c.Sections == nil {
+		c.Sections = new(iod.Sections)
+	}
 	return &Server{c: c, threads: rate.NewSemaphore(maxThreads, maxWaiting), running: make(chan struct{}),
 		sessions: map[key]*session{}}
 }

@@ -93,6 +93,7 @@ func (x *session) evict(next net.Conn) {
 
 // open opens the device for the first time, or again after its node has died.
 func (x *session) open() error {
+	defer x.s.c.Sections.Enter(nil)()
 	o := x.state.Open
 	wait := max(o.Wait, int64(x.s.c.Wait()))
 	if o.Before != nil {

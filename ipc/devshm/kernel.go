@@ -19,6 +19,11 @@ const rootTime = time.Second
 
 // handle answers a request of the kernel.
 func (s *Server) handle(ctx context.Context, r *fuse.Request) {
+	switch r.Op { // these have a different result if they are repeated
+	case fuse.Write, fuse.Create, fuse.Mknod, fuse.Mkdir, fuse.Symlink, fuse.Unlink, fuse.Rmdir, fuse.Rename,
+		fuse.Rename2, fuse.Link, fuse.Setxattr, fuse.Removexattr:
+		defer s.host.Sections.Enter(r.Detach)()
+	}
 	waiting, end := s.requestContext(ctx, r)
 	defer end()
 	q := request{s, waiting, r}

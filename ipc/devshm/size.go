@@ -132,7 +132,7 @@ func (q request) write(r *Request) (*Reply, error) {
 	case flags&unix.RWF_NOAPPEND != 0:
 		r.Flags = 0
 	}
-	if q.Resent && r.GetFlags() != 0 { // the previous daemon may have appended the data
+	if q.Resent && !q.s.host.HandedOver && r.GetFlags() != 0 { // the previous daemon may have appended the data
 		return nil, unix.EIO
 	}
 	reply, err := q.do(homeOf(q.Node), r)

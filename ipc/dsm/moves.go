@@ -49,6 +49,7 @@ func (s *Service) handleMoves() {
 }
 
 func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMemory, err error) {
+	defer s.h.Sections.Enter(nil)()
 	tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", p.PID)) // it has ended
 	s.mu.Lock()
 	for _, tid := range tids { // it stands still, so it has made its calls; and soon it is a surrogate
@@ -89,6 +90,7 @@ func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMe
 }
 
 func (s *Service) holdMemory(ctx context.Context, p api.HeldMemory) (held api.HeldMemory, err error) {
+	defer s.h.Sections.Enter(nil)()
 	key := Key{p.Home, p.Name}
 	var o *Object
 	if err = sys.ServesFaults(); err != nil {

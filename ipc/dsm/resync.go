@@ -2,6 +2,7 @@ package dsm
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -55,4 +56,18 @@ func (l *link) checkVersion() {
 			return
 		}
 	}
+}
+
+// Volatile reports whether an object is held for a migration, or shared with a node that cannot resynchronize it.
+func (s *Service) Volatile() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, o := range s.objects {
+		older := func(n id.Node) bool { return n != s.h.Self && o.visits[n] == nil }
+		if o.home != nil && slices.ContainsFunc(o.home.Members(), older) ||
+			!o.atHome() && o.party != nil && !o.stay.resumable {
+			return true
+		}
+	}
+	return len(s.leases) > 0
 }

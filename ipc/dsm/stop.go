@@ -100,6 +100,7 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 		return err
 	}
 	defer leave()
+	defer s.h.Sections.Enter(nil)()
 	return sys.OnThread(func() error {
 		limited, cancel := context.WithTimeout(s.ctx, stopTime) // for a caller, the stop itself ends ctx
 		defer cancel()

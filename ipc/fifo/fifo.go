@@ -111,7 +111,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	h.Transport.Handle(methodFull, ics.Unary(s.full))
 	h.Transport.Handle(methodWrites, ics.Unary(s.writes))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
-	return iod.Part{Name: "fifos", Run: s.run, InUse: s.hasLeftovers}
+	return iod.Part{Name: "fifos", Run: s.run, InUse: s.hasLeftovers, Volatile: s.hasVolatileLeftovers}
 }
 
 func (s *fifos) run(ctx context.Context) error {

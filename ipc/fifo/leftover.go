@@ -116,6 +116,20 @@ func (s *fifos) hasLeftovers() bool {
 	return false
 }
 
+// hasVolatileLeftovers reports whether any leftover is from a link that was not resumable.
+func (s *fifos) hasVolatileLeftovers() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.table {
+		for _, l := range f.leftovers {
+			if !l.Persistent() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // pruneLeftovers precedes each open. It discards the leftovers whose writers have closed: later users get none.
 func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
 	for _, w := range s.inletsOf(f) {

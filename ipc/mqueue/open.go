@@ -42,12 +42,16 @@ func (q *Queues) shared(ctx context.Context, c *gate.Call) (name string, who *Wh
 	return name, forFiles(caller), e == 0 && ok && validName(name) && !c.LocalView() && q.begun(ctx)
 }
 
+// interrupted reports whether the previous daemon may have executed a call of open or unlink.
+func (q *Queues) interrupted(c *gate.Call) bool { return c.Again && !q.host.HandedOver }
+
 // open is mq_open(2).
 func (q *Queues) open(ctx context.Context, c *gate.Call) {
 	name, who, ok := q.shared(ctx, c)
 	if !ok || c.Args[3] != 0 && c.Read(c.Args[3], make([]byte, attrSize)) != 0 {
 		return
 	}
+	defer q.host.Sections.Enter(c.Aside)()
 	e, tries := unix.ENOENT, 0
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
 		// ENOENT means that the queue was removed after it was found.
@@ -76,7 +80,7 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 	}
 	defer release()
 	switch {
-	case found.Node == q.host.Self && flags&exclusive == exclusive && c.Again:
+	case found.Node == q.host.Self && flags&exclusive == exclusive && q.interrupted(c):
 		return unix.EIO // an earlier life of the role may have made it
 	case found.Node != 0 && flags&exclusive == exclusive:
 		return unix.EEXIST
@@ -186,10 +190,11 @@ func (q *Queues) unlink(ctx context.Context, c *gate.Call) {
 	if !ok {
 		return
 	}
+	defer q.host.Sections.Enter(c.Aside)()
 	found, err := q.names.Find(ctx, name)
 	e := unix.EIO
 	switch {
-	case err != nil, found.Node == 0 && c.Again: // an earlier life of the role may have removed it
+	case err != nil, found.Node == 0 && q.interrupted(c): // an earlier life of the role may have removed it
 	case found.Node == 0 || found.Node == q.host.Self:
 		return
 	default:

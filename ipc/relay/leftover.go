@@ -29,6 +29,9 @@ func (l *Leftover) Close() {
 	}
 }
 
+// Persistent reports whether the next daemon would get the Leftover.
+func (l *Leftover) Persistent() bool { return l.journal != nil }
+
 // Lose discards Data and sets Lost.
 func (l *Leftover) Lose() {
 	if l.Data, l.Lost = nil, true; l.journal != nil {

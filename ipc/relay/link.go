@@ -56,6 +56,8 @@ type Link struct {
 	unstored atomic.Bool // see warnUnstored
 	done     chan struct{}
 
+	queuedFiles atomic.Int32 // the descriptors of replies that wait for room
+
 	// See resume.go.
 	resumable       bool
 	journal         *journal.Journal       // set before side if the link is resumable

@@ -135,7 +135,7 @@ func (r *Relay) Handle(kind string, d Dialer) { r.dialers[kind] = d }
 
 // Part is the relay as a part of the role.
 func (r *Relay) Part() iod.Part {
-	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse}
+	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse, Volatile: r.volatile}
 }
 
 // run ends the links that are not resumable. The others run until the process exits, and the next daemon resumes them.
@@ -254,4 +254,16 @@ func (r *Relay) InUse() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.links)+len(r.offers)+len(r.setups) > 0 || r.recordsWithFiles.Load() > 0
+}
+
+// volatile reports whether a link or one of its descriptors is not stored.
+func (r *Relay) volatile() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range r.links {
+		if !l.resumable || l.unstored.Load() || l.queuedFiles.Load() > 0 {
+			return true
+		}
+	}
+	return !r.storesLinks() && len(r.setups) > 0
 }

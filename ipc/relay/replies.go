@@ -53,8 +53,11 @@ type reply struct {
 
 // add sends or queues a reply. It is called with p.replying.
 func (p *proxy) add(r *reply) {
+	p.link.queuedFiles.Add(int32(len(r.files)))
 	send := func() bool {
-		r.sent = p.reply(r.Data, r.files, r.With)
+		if r.sent = p.reply(r.Data, r.files, r.With); r.sent {
+			p.link.queuedFiles.Add(-int32(len(r.files)))
+		}
 		return r.sent
 	}
 	p.replies.Add(usock.Outgoing{To: string(r.With.GetName()), Size: len(r.Data), Files: r.files, Send: func() bool {

@@ -329,6 +329,18 @@ func (s *Service) Correct(ctx context.Context, identifier int32, d *unix.SysvShm
 	return d.Nattch > 0 || d.Perm.Mode&removed == 0
 }
 
+// Volatile reports whether a segment is marked for removal, and would lose its identifier with the anchor.
+func (s *Service) Volatile() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for identifier := range s.segments {
+		if d, err := describe(identifier); err == nil && d.Perm.Mode&removed != 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // Run gives up the anchors and objects that are not needed any more, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
 	for retry.Pause(ctx, sweepTime) == nil {

@@ -138,6 +138,13 @@ func expectStableMembership(c *harness.Cluster) {
 	c.WaitStatus(2, "init on node 1", func(s *api.ClusterStatus) bool { return s.InitNode == 1 })
 }
 
+// removedSegment attaches and removes a segment, which postpones the replacement of iod on its home node.
+const removedSegment = `import ctypes, os, sys, time
+libc, segment = ctypes.CDLL(None), int(sys.argv[1])
+assert libc.shmat(segment, None, 0) != -1 and libc.shmctl(segment, 0, None) == 0
+print('works', flush=True)
+while not os.path.exists('/run/detach'): time.sleep(0.05)`
+
 // TestRollingUpgrade: a busy cluster upgrades to another binary, and rolls back from faulty ones.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
@@ -172,10 +179,13 @@ func TestRollingUpgrade(t *testing.T) {
 		rolesRun(c, "A", 1, 2, 3)
 		c.Expect(nil, "ssi upgrade --node 3 "+dir+"/B", `\[1/1\] \S+ \(3\) runs \S+B`)
 		c.ExpectStatus(nil, "ssi doctor --cluster", 1, `versions of ssi differ: \S+A on 1-2; \S+B on 3\n`, "^$")
+		c.StartJob(3, "segment", `python3 -c "`+removedSegment+`" `+c.Script(2, "ipcmk -M 1 | tr -dc 0-9"))
+		c.WaitOutput(3, "cat /run/segment", "works")
 		c.Expect(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) already runs this version.*\[2/2\] \S+ \(1\) runs.*\(2\): still running the old version of iod;`)
 		fails("other", "would be two versions behind")
+		c.Must(3, "touch", "/run/detach")
+		rolesRun(c, "B", 1, 2, 3)
 	}))
-	rolesRun(c, "B", 1, 2, 3)
 	c.Script(3, "mountpoint /sbin/ssi")
 
 	pid := c.Script(2, "setsid sleep 1000 >/dev/null 2>&1 </dev/null & echo $!")

@@ -1,0 +1,36 @@
+package iod
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestSections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Sections
+		leave := s.Enter(nil)
+		for _, want := range []time.Duration{time.Second, 0} { // a long section stalls the others only once
+			began := time.Now()
+			if closed := s.close(time.Second); closed || time.Since(began) != want {
+				t.Errorf("close returned %v after %v; want false after %v", closed, time.Since(began), want)
+			}
+			s.open()
+		}
+		leave()
+		time.AfterFunc(time.Millisecond, s.Enter(nil))
+		if !s.close(time.Second) {
+			t.Error("close did not wait for a short section")
+		}
+		events := make(chan string, 2)
+		go func() {
+			defer s.Enter(func() { events <- "aside" })()
+			events <- "entered"
+		}()
+		if synctest.Wait(); len(events) != 1 || <-events != "aside" {
+			t.Fatal("a section has begun after close")
+		}
+		s.open()
+		<-events
+	})
+}

@@ -1,0 +1,34 @@
+package upgrade_test
+
+import (
+	"strings"
+	"testing"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// TestUpgradeBusyIOD: iod is replaced while all that it serves is in use, and no call fails.
+func TestUpgradeBusyIOD(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3, roomy)
+	dir := releases(c, "rm A", 1)
+	c.Install("sysv.py")
+	flows := c.StartConnects()
+	flows.Add("ipcload.py", 8)
+	flows.AwaitProgress()
+	c.Script(1, "for n in 2 3; do ssi upgrade --node $n "+dir+"/B; done")
+	rolesRun(c, "B", 2, 3)
+	for i := range harness.Rounds(4, 60) { // the last step of an upgrade, which is quicker to repeat
+		flows.AwaitProgress()
+		n := id.Node(2 + i%2)
+		old := strings.TrimSpace(c.Must(n, "pgrep", "-o", "-P", "1", "-xf", "ssi iod"))
+		c.Must(n, "kill", "-USR2", old)
+		testkit.Eventually(t, "iod has exited", func() bool {
+			_, status := c.Try(n, "kill", "-0", old)
+			return status != 0
+		})
+	}
+	flows.Stop()
+}
