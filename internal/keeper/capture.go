@@ -67,7 +67,8 @@ func awaitCapture(queue *os.File) {
 	_ = sys.Control(queue, func(fd int) error { // it is open
 		kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 		for again := kind == unix.SOCK_SEQPACKET; again; {
-			_, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, int(captureTime.Milliseconds()))
+			shut := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
+			_, err := unix.Poll(shut, int(captureTime.Milliseconds()))
 			again = errors.Is(err, unix.EINTR)
 		}
 		return nil

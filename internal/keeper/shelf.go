@@ -133,6 +133,9 @@ func (b *Box) send(files []*os.File) (err error) {
 	if len(files) > MaxSet {
 		return fmt.Errorf("store files: %d in one set; the limit is %d", len(files), MaxSet)
 	}
+	if len(files) == 0 { // discard expects a message
+		return unix.Send(b.ends[1], []byte{0}, 0)
+	}
 	fds := make([]int, len(files))
 	for i, f := range files {
 		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))

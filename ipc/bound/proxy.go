@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/iod"
+	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/special"
 	"ssi/internal/sys"
@@ -103,8 +104,10 @@ func (p *proxy) open(link *relay.Link) error {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	}
 	if err = cmp.Or(err, p.file().Bind(fd, name)); err == nil && p.call.Type != unix.SOCK_DGRAM {
+		note := p.call
+		note.From = id.Node(p.home.Load())
 		p.record = p.sockets.relay.NewRecord(kind)
-		err = errors.Join(relay.ListenAsSurrogate(p.as, fd, unix.SOMAXCONN), p.record.Store(p.call, fd))
+		err = errors.Join(relay.ListenAsSurrogate(p.as, fd, unix.SOMAXCONN), p.record.Store(note, fd))
 	}
 	if err != nil {
 		_ = unix.Close(fd)

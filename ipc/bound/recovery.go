@@ -23,7 +23,7 @@ func (s *sockets) restore(c relay.Call, dialed bool, restore func(relay.End)) {
 	}})
 }
 
-// restoreListener takes over a connection-oriented proxy of the previous daemon.
+// restoreListener takes over a connection-oriented proxy of the previous daemon. c.From is the socket's home.
 func (s *sockets) restoreListener(record *relay.Record, c relay.Call, fds []int) {
 	p, err := s.proxyFor(c)
 	if err != nil || p.listener != nil {
@@ -32,6 +32,7 @@ func (s *sockets) restoreListener(record *relay.Record, c relay.Call, fds []int)
 		return
 	}
 	p.record, p.listener, p.fd = record, os.NewFile(uintptr(fds[0]), c.Name), fds[0]
+	p.home.Store(uint32(c.From))
 	p.as.PID = -1 // unknown
 	s.inherited.listeners = append(s.inherited.listeners, p)
 }

@@ -529,6 +529,16 @@ def roles_die():
 
 
 @apart
+def refused_after_restart():
+    """The proxy that a restarted iod takes over must not accept for a listener that has closed."""
+    a.do("l = bound(name, SOCK_STREAM); l.listen()")
+    b.do("connected(name)")
+    kill(b.node, "iod")
+    a.do("l.close()")
+    b.says("connected(name)", "ECONNREFUSED")
+
+
+@apart
 def fifo_reader_closes_after_restart():
     """A restarted iod cannot tell whether a reader that is running has completed its open."""
     a.do("os.mkfifo(name)")
