@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // storeUID is the user who is charged for stored descriptors. The kernel counts descriptors in flight by the sender's
@@ -31,8 +33,8 @@ func sendRights(socket int, fds ...int) error {
 }
 
 // setRealUID changes the real UID of this thread only.
-func setRealUID(uid uintptr) bool {
+func setRealUID(uid uint64) bool {
 	const unchanged = 1<<32 - 1
-	_, _, e := unix.RawSyscall(unix.SYS_SETRESUID, uid, unchanged, unchanged)
-	return e == 0
+	call := sys.Call{Nr: unix.SYS_SETRESUID, Args: [6]uint64{uid, unchanged, unchanged}}
+	return sys.Make(&call) == nil && call.Ret == 0
 }

@@ -29,7 +29,11 @@ func TestStoredFilesAreNotChargedToRoot(t *testing.T) {
 	r := s.NewRecord()
 	testkit.Must(t, r.Store(nil, slices.Repeat([]int{int(null.Fd())}, int(lowered)+1)...))
 	defer crash(s, []*Box{r.box})
-	testkit.Must(t, sys.Acting(sys.Credentials{}, 0, func() error {
+	testkit.Must(t, sys.OnThread(func() error {
+		var none [2]unix.CapUserData
+		if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]); err != nil {
+			return err
+		}
 		return unix.Sendmsg(s.ends[1], []byte{0}, unix.UnixRights(int(null.Fd())), nil, 0)
 	}))
 	testkit.Must(t, sys.OnThread(func() error {
