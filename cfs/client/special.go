@@ -36,7 +36,7 @@ func (q *request) hook(n *inode) unix.Errno {
 		return 0
 	}
 	q.hookCalled = true
-	u := special.Use{Name: n.path(), Fifo: rpc.Type(n.handle) == unix.S_IFIFO, TID: int(q.PID)}
+	u := special.Use{Name: n.path(), Fifo: rpc.Type(n.handle) == unix.S_IFIFO, TID: int(q.PID), ID: q.Unique}
 	signalled := q.Context(context.Background()).Done()
 	q.detach()
 	q.mu.Unlock()

@@ -25,7 +25,8 @@ type Use struct {
 	PathAt uint64 `json:"path_at"`
 	// Waited is how long it has been told to wait, in nanoseconds.
 	Waited int64 `json:"waited"`
-	// ID tells a repeated request from the thread's next call. It is 0 from an older cfs daemon.
+	// ID is that of the FUSE request. It tells a repetition, after a restart of iod or cfs, from the thread's next
+	// call. It is 0 from an older cfs daemon.
 	ID uint64 `json:"id"`
 }
 

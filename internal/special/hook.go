@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"time"
 
@@ -76,7 +75,7 @@ func NewHook(log *slog.Logger) *Hook {
 // call blocks and signalled is closed. Without a role iod all stays on this node.
 func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.Errno {
 	began, method := time.Now(), MethodConnect
-	if u.ID = rand.Uint64(); u.Fifo {
+	if u.Fifo {
 		method = MethodOpen
 	}
 	for range retry.Until(ctx, time.Millisecond, 50*time.Millisecond) {

@@ -73,6 +73,10 @@ func TestConnectsSurvive(t *testing.T) {
 					c.KillDaemon(n, "iod")
 				}
 			}
+			for _, n := range []id.Node{2, 3} { // as in an upgrade
+				flows.AwaitProgress()
+				c.KillDaemon(n, "cfs")
+			}
 			flows.Stop()
 			for _, n := range []id.Node{2, 3} {
 				c.WaitOutput(n, `echo left: $(grep -c 'listener$\|@streams\|@datagrams' /proc/net/unix)`, "left: 0")
