@@ -85,9 +85,14 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	_ = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}) // on failure fewer objects fit
 	retired := keeper.Retired()
 	signalled, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
-	defer stop()
 	ctx, fail := context.WithCancelCause(signalled)
-	defer fail(nil)
+	retiring := false
+	defer func() {
+		if !retiring { // parts that stop would answer with errors until the process has exited
+			fail(nil)
+			stop()
+		}
+	}()
 	h, err := newHost(log, stateDir)
 	if err != nil {
 		return err
@@ -110,6 +115,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 		})
 		select {
 		case <-exit:
+			retiring = true
 			return nil // as by a kill: the next life goes on with all
 		case <-ctx.Done():
 			if signalled.Err() == nil {
