@@ -44,6 +44,7 @@ type Link struct {
 	call     Call
 	dialed   bool // by this node
 	number   uint64
+	setup    *Setup     // is closed when the link has its side; may be nil
 	frames   *frames    // reads stream; nil until a recovered link has reconnected
 	reading  sync.Mutex // is held from reading a datagram until it is sent
 	writing  sync.Mutex
@@ -54,6 +55,8 @@ type Link struct {
 	replaced atomic.Bool // see logUnusable
 	unstored atomic.Bool // see warnUnstored
 	done     chan struct{}
+
+	queuedFiles atomic.Int32 // the descriptors of replies that wait for room
 
 	// See resume.go.
 	resumable       bool
@@ -102,6 +105,7 @@ func (l *Link) take(e End) error {
 		e.close()
 		return err
 	}
+	l.setup.Close()
 	if e.Pending.Close(); e.Joined != nil {
 		e.Joined(l)
 	}
@@ -153,6 +157,7 @@ func (l *Link) abort(cause error) {
 }
 
 func (l *Link) finish() {
+	l.setup.Close()
 	l.users.Wait()
 	closeAll(&l.peeked)
 	closeAll(&l.fetched)

@@ -37,6 +37,7 @@ type Call struct {
 	Type    int    // of the socket; 0 for a pipe
 	Who     sys.Identity
 	From    id.Node // set for the Dialer
+	Setup   *Setup  `json:"-"` // with which the Dialer creates its descriptors; may be nil
 }
 
 // Dialer makes the far end of a link. A unix.Errno in its error is that of Dial. For datagrams it is called for each
@@ -98,17 +99,24 @@ type Relay struct {
 
 	attachments attachmentShares
 
-	mu      sync.Mutex
-	users   rate.Shares // counts links by the user who dialed
-	links   map[uint64]*Link
-	dialing map[uint64]bool // the numbers of links that wait for their answer
-	offers  map[uint64]offer
+	records          *keeper.Shelf // nil before Recover
+	recordKinds      map[string]func(*Record, []byte, []int) error
+	recordsWithFiles atomic.Int64
+	resumers         map[string]func(*Setup)
+
+	mu     sync.Mutex
+	users  rate.Shares // counts links by the user who dialed
+	links  map[uint64]*Link
+	setups map[uint64]*Setup
+	offers map[uint64]offer
 }
 
 // New answers other nodes. inView calls a function on a thread that has the mounts of users.
 func New(h *iod.Host, inView func(func() error) error) *Relay {
 	r := &Relay{host: h, inView: inView, links: map[uint64]*Link{}, offers: map[uint64]offer{},
-		dialing: map[uint64]bool{}, restorers: map[string]Restorer{}}
+		setups: map[uint64]*Setup{}, restorers: map[string]Restorer{}, resumers: map[string]func(*Setup){},
+		recordKinds: map[string]func(*Record, []byte, []int) error{}}
+	HandleRecords(r, kindSetup, r.restoreSetup)
 	r.dialers = map[string]Dialer{kindPassed: r.takeOffer}
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	h.Transport.HandleBulk(streamName, r.answer)
@@ -127,7 +135,7 @@ func (r *Relay) Handle(kind string, d Dialer) { r.dialers[kind] = d }
 
 // Part is the relay as a part of the role.
 func (r *Relay) Part() iod.Part {
-	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse}
+	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse, Volatile: r.volatile}
 }
 
 // run ends the links that are not resumable. The others run until the process exits, and the next daemon resumes them.
@@ -241,9 +249,21 @@ func (r *Relay) deaf(_ context.Context, number *wrapperspb.UInt64Value) (*emptyp
 	return &emptypb.Empty{}, nil
 }
 
-// InUse reports whether there is a link. A daemon of an earlier release would not resume it.
+// InUse reports whether there is a link or a stored descriptor, which an earlier release would not take over.
 func (r *Relay) InUse() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.links)+len(r.offers) > 0
+	return len(r.links)+len(r.offers)+len(r.setups) > 0 || r.recordsWithFiles.Load() > 0
+}
+
+// volatile reports whether a link or one of its descriptors is not stored.
+func (r *Relay) volatile() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range r.links {
+		if !l.resumable || l.unstored.Load() || l.queuedFiles.Load() > 0 {
+			return true
+		}
+	}
+	return !r.storesLinks() && len(r.setups) > 0
 }
