@@ -2,6 +2,7 @@ package steer
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"time"
 
@@ -87,7 +88,7 @@ func (l *leftSocket) serve() error {
 	l.started.Store(true)
 	l.settle(l.socket)
 	user, room := l.stored.credentials(), make([]byte, maxMessage)
-	if err := sys.As(user, func() error { return l.pass(room) }); err != nil || len(l.waiting) == 0 {
+	if err := sys.As(user, func() error { l.pass(room); return nil }); err != nil || len(l.waiting) == 0 {
 		return err
 	}
 	_ = usock.Widen(l.socket) // receivers that are connected to it accept no other sender
@@ -109,7 +110,7 @@ func (l *leftSocket) serve() error {
 }
 
 // pass moves datagrams both ways until the channel ends.
-func (l *leftSocket) pass(room []byte) error {
+func (l *leftSocket) pass(room []byte) {
 	defer refuseRights(l.socket)()
 	for ending := false; !ending || sys.Unread(l.channel) > 0; {
 		files := []unix.PollFd{{Fd: int32(l.channel), Events: unix.POLLRDHUP},
@@ -117,7 +118,7 @@ func (l *leftSocket) pass(room []byte) error {
 		if full := l.flush(room); !full || ending { // what the channel still holds is bounded by its buffer
 			files[0].Events |= unix.POLLIN
 			if err := l.answer(peekMessage(l.channel, room)); err != nil {
-				return err
+				l.s.c.Log.Warn("dropped a datagram of a migrated process", "op", "steer", "err", err)
 			}
 		}
 		if m, ok := peekDatagram(l.socket, room); ok && !l.moved(l.socket, l.channel, "", addressed(m.From, m.Data)) {
@@ -130,10 +131,10 @@ func (l *leftSocket) pass(room []byte) error {
 		_, _ = unix.Poll(files, limit)
 		ending = files[0].Revents&unix.POLLRDHUP != 0
 	}
-	return nil
 }
 
-// answer moves the first message of the channel, if there is one, to its receiver or to that receiver's queue.
+// answer moves the first message of the channel, if there is one, to its receiver or to that receiver's queue. On
+// error, it drops the message.
 func (l *leftSocket) answer(message []byte) error {
 	to, data := addressOf(message)
 	q, waits := l.waiting[to]
@@ -146,6 +147,9 @@ func (l *leftSocket) answer(message []byte) error {
 	case waits:
 	case l.moved(l.channel, l.socket, to, data):
 		return nil
+	case len(l.waiting) >= maxProxies: // only after the channel has ended, when the process can no longer wait
+		l.remove(l.channel)
+		return errors.New("too many receivers are not reading")
 	default:
 		if err := sys.OnThread(func() (err error) { // as root
 			if q, err = newQueue(nil); err == nil {
@@ -154,10 +158,15 @@ func (l *leftSocket) answer(message []byte) error {
 			}
 			return err
 		}); err != nil {
+			l.remove(l.channel)
 			return err
 		}
 	}
-	return l.move(l.channel, q[1], "", message)
+	err := l.move(l.channel, q[1], "", message)
+	if errors.Is(err, unix.EAGAIN) {
+		l.remove(l.channel)
+	}
+	return err
 }
 
 // flush sends the waiting answers for which there is room, and reports whether the rest have reached a limit.

@@ -79,7 +79,9 @@ func (s *Steering) proxyOf(f *forwarder, sender string) (int, error) {
 		return p.fd, nil
 	}
 	fd, err := f.addProxy(sender)
-	s.warnLost(f.save())
+	if err == nil {
+		s.warnLost(f.save())
+	}
 	return fd, err
 }
 
