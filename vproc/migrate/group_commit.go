@@ -80,10 +80,12 @@ func (c *storedCommit) has(pid int32) bool {
 	return slices.ContainsFunc(c.Members, func(m storedMember) bool { return int32(m.Order.PID) == pid })
 }
 
-// finishCommit commits the members that are still here. finishSource must follow for each of them.
+// finishCommit commits the members that are still here, or none if the first member fails; see endOriginals.
+// finishSource must follow for each of them.
 func (eng *Engine) finishCommit(c *storedCommit, sources map[int32]*interrupted) {
 	var ends []func()
-	for _, member := range c.Members {
+	aborted := false
+	for i, member := range c.Members {
 		stored := sources[int32(member.Order.PID)]
 		if stored == nil {
 			continue
@@ -91,14 +93,16 @@ func (eng *Engine) finishCommit(c *storedCommit, sources map[int32]*interrupted)
 		_ = eng.withParked(stored, func(p *inject.Process, _ bool) { // fails if it has left
 			way, err := member.route(eng, p)
 			if err == nil {
-				err = way.commit(c.has)
+				if err = errAborted; !aborted {
+					err = way.commit(c.has)
+				}
 				ends = append(ends, func() { way.end(err == nil) })
 			}
 			if err == nil {
 				return
 			}
 			eng.log.Warn("cannot commit a member of an interrupted group", "op", "migrate", "pid", p.PID, "err", err)
-			if c.Shares {
+			if aborted = aborted || i == 0; c.Shares && !aborted {
 				p.End()
 			} else {
 				p.Leave()
