@@ -278,6 +278,9 @@ func (t *target) restoreCommitted(r *image.Restorer, p *inject.Process, stored b
 // run resumes the copy after the commit.
 func (t *target) run(p *inject.Process) error {
 	if !t.atHome {
+		if t.record == nil { // after Publish, the next rexecd would neither revert nor resume a parked task
+			p.Bind()
+		}
 		t.cmd.Publish()
 	}
 	t.End(true)
