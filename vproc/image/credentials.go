@@ -81,17 +81,18 @@ func (c *Credentials) capset(b *inject.Batch, what string, effective, permitted 
 
 // setCredentials has each thread give up those of root, except for sealCaps; see capabilities(7).
 func (r *Restorer) setCredentials() error {
-	const what, noSetuidFixup = "set its credentials", 1 << 2
+	// execve(2) clears SECBIT_KEEP_CAPS, so a task that becomes a surrogate before Seal does not keep it.
+	const what, keepCaps = "set its credentials", 1 << 4
 	c, own, groups := r.Credentials, sys.PermittedCaps(), r.Credentials.supplementary()
 	for i, t := range r.Threads {
 		var b inject.Batch
-		b.Call(what, unix.SYS_PRCTL, unix.PR_SET_SECUREBITS, noSetuidFixup)
+		b.Call(what, unix.SYS_PRCTL, unix.PR_SET_SECUREBITS, keepCaps)
 		b.Call(what, unix.SYS_SETGROUPS, len(groups), inject.Bytes(groups))
 		b.Call(what, unix.SYS_SETRESGID, c.Groups[0], c.Groups[1], c.Groups[2])
 		b.Call(what, unix.SYS_SETRESUID, c.Users[0], c.Users[1], c.Users[2])
+		c.capset(&b, what, own, own)
 		b.Try(unix.SYS_SETFSGID, c.Groups[3])
 		b.Try(unix.SYS_SETFSUID, c.Users[3])
-		c.capset(&b, what, own, own)
 		for n := range bits(c.Ambient) {
 			b.Call(what, unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, n)
 		}
