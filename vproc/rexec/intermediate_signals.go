@@ -48,7 +48,7 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 			return err
 		}
 		var b inject.Batch
-		shedPlaceholder(&b)
+		shedPlaceholder(&b, true)
 		b.Call("setresuid", unix.SYS_SETRESUID, child.User, child.Saved, child.Saved)
 		if err = errors.Join(p.Park(false), p.Main().Run(&b)); err == nil {
 			err = cm.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {})

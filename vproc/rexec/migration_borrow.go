@@ -116,7 +116,7 @@ func (it *intermediateTable) revert(pid int32) {
 func (it *intermediateTable) revertFrozen(p *inject.Process, ids userIDs) error {
 	var b inject.Batch
 	if !it.isHome(int32(p.PID)) {
-		shedPlaceholder(&b)
+		shedPlaceholder(&b, false)
 	}
 	if !surrogate.Is(p.PID) {
 		b.Call("setresuid", unix.SYS_SETRESUID, ids[0], ids[1], ids[2])
@@ -132,10 +132,14 @@ func (it *intermediateTable) revertFrozen(p *inject.Process, ids userIDs) error 
 }
 
 // shedPlaceholder adds the calls that remove the placeholders' control channel and root's groups, to which users must
-// not gain access. A task that may not change its groups already has those of its user.
-func shedPlaceholder(b *inject.Batch) {
+// not gain access. Unless it is known to be root, a task that may not change its groups already has its user's.
+func shedPlaceholder(b *inject.Batch, root bool) {
+	what := "" // the calls may fail
+	if root {
+		what = "drop root's groups"
+	}
 	b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
 	b.Call("munmap", unix.SYS_MUNMAP, sys.ArenaAddr, sys.ArenaSize)
-	b.Try(unix.SYS_SETGROUPS, 0, 0)
-	b.Try(unix.SYS_SETRESGID, overflowID, overflowID, overflowID)
+	b.Call(what, unix.SYS_SETGROUPS, 0, 0)
+	b.Call(what, unix.SYS_SETRESGID, overflowID, overflowID, overflowID)
 }
