@@ -168,6 +168,16 @@ CASES = {
 }
 
 
+def kill_in_last(play, victim, call, count):
+    """Kills the daemon in the last call of a kind. Their count varies, because transfers may coalesce."""
+    for _ in range(10):
+        calls = play(victim, call, count)
+        if calls["killed"]:
+            return
+        count = max(calls[call], 1)
+    raise AssertionError(f"node {victim} was never killed in {call}")
+
+
 def driver(seed, rounds, pattern):
     random.seed(seed)
     killers, failures = crashpoints.Killers(), 0
@@ -197,7 +207,7 @@ def driver(seed, rounds, pattern):
             calls = play(victim, "none", 1)
             for call in names:
                 assert calls[call], f"no {call} in {calls}"
-                play(victim, call, calls[call])
+                kill_in_last(play, victim, call, calls[call])
             for call in random.choices(sorted(calls), k=rounds):
                 play(victim, call, random.randint(1, calls[call]))
     print(f"survived {killers.kills} crashes")

@@ -283,7 +283,10 @@ class Scenario:
         self.worker = subprocess.Popen([sys.executable, "-BS", "/run/crashworker.py"], stdin=subprocess.PIPE,
                                        stdout=subprocess.PIPE, bufsize=0)
         self.clients, self.unanswered = [], []
-        self.call("")
+
+    def close(self):
+        """Kills the worker unless it has finished. Its child then reads end of file and exits."""
+        self.worker.kill()
 
     def call(self, name):
         self.worker.stdin.write(name.encode() + b"\n")
@@ -311,7 +314,8 @@ class Scenario:
         return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT).stderr
 
     def complete(self, step):
-        while "already being" in (message := self.start(step) or ""):  # see Driver.play
+        deadline = time.monotonic() + TIMEOUT
+        while "already being" in (message := self.start(step) or "") and time.monotonic() < deadline:
             time.sleep(0.05)
         assert not message, message
         self.call("")
@@ -343,19 +347,21 @@ def is_locked(name):
 
 
 def play_scenario(killers, steps, *point):
-    run, memory = Scenario(), random.choice(["full", "post"])
-    for step in steps[:-1]:
-        run.complete(step)
-    print(*steps, f"({memory}): ", end="")
-    calls = killers.during(lambda: print(run.start(steps[-1], "--memory", memory) or "", end=""), *point)
-    try:
+    memory = random.choice(["full", "post"])
+    with contextlib.closing(Scenario()) as run:
         run.call("")
-    finally:
-        if calls["killed"] and point[0] == 1:
-            os.rename(RENAMED, DIRECTORY)
-    run.complete(steps[-1])
-    assert "files" not in steps or is_locked("flock") and is_locked("lockf"), "a lock is lost"
-    run.finish()
+        for step in steps[:-1]:
+            run.complete(step)
+        print(*steps, f"({memory}): ", end="")
+        try:
+            calls = killers.during(lambda: print(run.start(steps[-1], "--memory", memory) or "", end=""), *point)
+            run.call("")
+        finally:
+            with contextlib.suppress(FileNotFoundError):
+                os.rename(RENAMED, DIRECTORY)
+        run.complete(steps[-1])
+        assert "files" not in steps or is_locked("flock") and is_locked("lockf"), "a lock is lost"
+        run.finish()
     return calls
 
 
