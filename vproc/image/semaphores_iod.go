@@ -52,7 +52,7 @@ func giveToIOD(pid int, all []sys.Adjustment) (rest []sys.Adjustment, err error)
 			if err = errors.Join(err, unlisted); err != nil {
 				return err
 			}
-			rest = subtract(all, subtract(now, before))
+			rest = subtractUndo(all, subtractUndo(now, before))
 		}
 		return callIOD(ctx, api.MethodKeepUndo, api.Undo{PID: int32(pid), All: rest}, &rest)
 	})
@@ -69,15 +69,15 @@ func takeFromIOD(pid int) (taken []sys.Adjustment, err error) {
 		}
 		left, err := listInIOD(pid)
 		if err = errors.Join(err, unlisted); err == nil {
-			taken = subtract(before, left)
+			taken = subtractUndo(before, left)
 		}
 		return err
 	})
 	return taken, err
 }
 
-// subtract returns the adjustments that turn b into a.
-func subtract(a, b []sys.Adjustment) (difference []sys.Adjustment) {
+// subtractUndo returns the adjustments that turn b into a.
+func subtractUndo(a, b []sys.Adjustment) (difference []sys.Adjustment) {
 	sums := map[[2]int]int{}
 	for _, x := range a {
 		sums[[2]int{x.Set, x.Number}] += x.By
