@@ -1,9 +1,15 @@
 package iod
 
 import (
+	"math/rand/v2"
 	"sync"
 	"time"
+
+	"ssi/internal/retry"
 )
+
+// maxBackoff limits Sections.backoff.
+const maxBackoff = 8 * time.Second
 
 // Sections tracks critical sections: operations that a program would see fail if the daemon exited in them. A retired
 // daemon exits only between them. The zero value is ready to use.
@@ -12,6 +18,8 @@ type Sections struct {
 	active  int
 	round   int           // counts the calls of close that have waited
 	overdue int           // the active sections from earlier rounds
+	backoff time.Duration // doubles with each timeout of close
+	next    time.Time     // close does not wait again before this time
 	opened  chan struct{} // closed by open; nil while sections may begin
 	drained chan struct{} // closed when no section is active; nil unless close waits
 }
@@ -45,12 +53,13 @@ func (s *Sections) Enter(aside func()) (leave func()) {
 }
 
 // close blocks new sections and reports whether the active ones have ended within limit. The limit is needed because
-// a section may wait for a new one, even on another node. After a timeout, close fails at once until those sections
-// have ended, so that a long one does not stall the others repeatedly. Unless the daemon exits, open must follow.
+// a section may wait for a new one, even on another node. After a timeout, close does not wait again until those
+// sections have ended and a growing, random delay has passed, so that it rarely stalls programs. Unless the daemon
+// exits, open must follow.
 func (s *Sections) close(limit time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.opened = make(chan struct{}); s.active > 0 && s.overdue == 0 {
+	if s.opened = make(chan struct{}); s.active > 0 && s.overdue == 0 && !time.Now().Before(s.next) {
 		drained := make(chan struct{})
 		s.drained = drained
 		s.mu.Unlock()
@@ -60,6 +69,10 @@ func (s *Sections) close(limit time.Duration) bool {
 		}
 		s.mu.Lock()
 		s.round, s.overdue, s.drained = s.round+1, s.active, nil
+		if s.active > 0 {
+			s.backoff = retry.Next(max(s.backoff, limit), maxBackoff)
+			s.next = time.Now().Add(s.backoff + rand.N(s.backoff))
+		}
 	}
 	return s.active == 0
 }

@@ -4,6 +4,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"ssi/internal/retry"
+	"ssi/internal/testkit"
 )
 
 func TestSections(t *testing.T) {
@@ -18,6 +21,7 @@ func TestSections(t *testing.T) {
 			s.open()
 		}
 		leave()
+		s.next = time.Time{} // skip the backoff
 		time.AfterFunc(time.Millisecond, s.Enter(nil))
 		if !s.close(time.Second) {
 			t.Error("close did not wait for a short section")
@@ -32,5 +36,24 @@ func TestSections(t *testing.T) {
 		}
 		s.open()
 		<-events
+	})
+}
+
+func TestSectionsBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Sections
+		const tries = 300
+		began := time.Now()
+		for range tries {
+			leave := s.Enter(nil)
+			s.close(drainTime)
+			s.open()
+			leave()
+			testkit.Must(t, retry.Pause(t.Context(), quietTime)) // as in awaitRetirement
+		}
+		total := time.Since(began)
+		if stalled := total - tries*quietTime; stalled > total/10 || stalled < 5*drainTime {
+			t.Errorf("sections were blocked for %v of %v", stalled, total)
+		}
 	})
 }
