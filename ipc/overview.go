@@ -66,7 +66,7 @@ func describe(ctx context.Context, self id.Node) (api.NodeIPC, error) {
 		sockets api.SocketsReply
 	)
 	ask := func(method string, result any) error {
-		if err := iod.Ask(ctx, keeper.IODSocket, method, struct{}{}, result); !errno.Is(err, errno.NotFound) {
+		if err := api.Ask(ctx, keeper.IODSocket, method, struct{}{}, result); !errno.Is(err, errno.NotFound) {
 			return err
 		}
 		return nil // that part is missing

@@ -4,7 +4,6 @@ import (
 	"context"
 	"os"
 
-	"ssi/cluster/iod"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/vproc/locktab"
@@ -16,7 +15,7 @@ func (n *role) lockSources() []locktab.Source { return []locktab.Source{n.files.
 // shmLocks returns the locks on this node's files in /dev/shm.
 func shmLocks(ctx context.Context) (all api.FileLocks, err error) {
 	if _, absent := os.Stat(keeper.IODSocket); absent == nil {
-		err = iod.Ask(ctx, keeper.IODSocket, api.MethodFileLocks, struct{}{}, &all)
+		err = api.Ask(ctx, keeper.IODSocket, api.MethodFileLocks, struct{}{}, &all)
 	}
 	return all, err
 }

@@ -5,7 +5,6 @@ import (
 	"os"
 	"time"
 
-	"ssi/cluster/iod"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/keeper"
@@ -20,7 +19,7 @@ func sysvFile(name string) []byte {
 	ctx, cancel := context.WithTimeout(context.Background(), sysvFileTime)
 	defer cancel()
 	f := api.SysVFile{Name: name}
-	err := iod.Ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f)
+	err := api.Ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f)
 	if err == nil {
 		return []byte(f.Text)
 	}

@@ -166,12 +166,12 @@ func (c *Control) Desk() (pipe int) {
 
 // SysVFile is the file of /proc/sysvipc of a name, for all nodes; for this one if the role does not answer.
 //
-// Deprecated: the fallback hides the objects of other nodes. Call Ask with api.MethodSysVFile.
+// Deprecated: the fallback hides the objects of other nodes. Call api.Ask with api.MethodSysVFile.
 func (c *Control) SysVFile(name string) []byte {
 	ctx, cancel := context.WithTimeout(context.Background(), fileTime)
 	defer cancel()
 	f := api.SysVFile{Name: name}
-	if c.runs() && Ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f) == nil {
+	if c.runs() && api.Ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f) == nil {
 		return []byte(f.Text)
 	}
 	own, _ := os.ReadFile("/proc/sysvipc/" + name)

@@ -180,7 +180,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
 		defer cancel()
 		r := role{Node: n}
-		err := Ask(ctx, api.Socket, methodRuns, r, &r)
+		err := api.Ask(ctx, api.Socket, methodRuns, r, &r)
 		return r.Runs, err
 	}
 	if h.Keep, err = keeper.Open(log, nil); err != nil {
@@ -294,7 +294,7 @@ func report(ctx context.Context, parts []Part) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, reportTime)
-		if Ask(limited, api.Socket, methodReport, now, nil) == nil {
+		if api.Ask(limited, api.Socket, methodReport, now, nil) == nil {
 			told = now
 		}
 		cancel()
@@ -319,14 +319,4 @@ func add(texts []string, text string) []string {
 		return texts
 	}
 	return append(texts, text)
-}
-
-// Ask makes one call at a local socket.
-func Ask(ctx context.Context, socket, method string, params, result any) error {
-	c, err := api.DialPath(ctx, socket)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = c.Close() }()
-	return c.Call(ctx, method, params, result)
 }

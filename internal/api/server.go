@@ -285,7 +285,9 @@ func (s *Server) handle(c *Call, req call) error {
 		c.done = true
 		return err
 	}
-	if err != nil && !c.replied {
+	if s.ctx.Err() != nil && errors.Is(err, ErrEnded) { // without a reply, the caller gets the same error
+		err = nil
+	} else if err != nil && !c.replied {
 		rep, merr := errorReply(err)
 		if merr != nil {
 			return merr

@@ -36,12 +36,7 @@ type Adoption struct {
 
 // Adopt asks the role iod of this node. After an error the socket may be bound all the same.
 func Adopt(ctx context.Context, a Adoption) error {
-	c, err := api.DialPath(ctx, keeper.IODSocket)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = c.Close() }()
-	return c.Call(ctx, MethodAdopt, a, &struct{}{})
+	return api.Ask(ctx, keeper.IODSocket, MethodAdopt, a, &struct{}{})
 }
 
 func linkOf(file int) string { return "/proc/self/fd/" + strconv.Itoa(file) }

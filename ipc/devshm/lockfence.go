@@ -122,7 +122,7 @@ func fenceCFS(ctx context.Context) error {
 	if _, err := os.Lstat(keeper.CFSSocket); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return unlessUnsupported(iod.Ask(ctx, keeper.CFSSocket, api.MethodEnforceClaims, struct{}{}, nil))
+	return unlessUnsupported(api.Ask(ctx, keeper.CFSSocket, api.MethodEnforceClaims, struct{}{}, nil))
 }
 
 // beginChange makes fenceHolders wait until end is called. It must precede the check for lost locks.

@@ -135,7 +135,11 @@ func resumeNotification(p *inject.Process, registration []byte) error {
 }
 
 func askQueues(ctx context.Context, method string, params, reply any) error {
-	if err := askIOD(ctx, method, params, reply); !errors.Is(err, errNoRole) {
+	ask := askIOD
+	if method == api.MethodResumeQueue { // a repetition could notify the process twice
+		ask = askIODOnce
+	}
+	if err := ask(ctx, method, params, reply); !errors.Is(err, errNoRole) {
 		return err
 	}
 	return errors.New("clusterwide message queues are not available on this node")

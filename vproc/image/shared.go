@@ -29,13 +29,18 @@ const shmDir = "/dev/shm/"
 // errNoRole says that a node has no role iod.
 var errNoRole = errors.New("distributed shared memory is not available on this node")
 
+// askIOD makes a request that is safe to repeat if iod exits.
 func askIOD(ctx context.Context, method string, params, reply any) error {
+	return api.Repeat(ctx, func() error { return askIODOnce(ctx, method, params, reply) })
+}
+
+func askIODOnce(ctx context.Context, method string, params, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, sharedTime)
 	defer cancel()
 	return callIOD(ctx, method, params, reply)
 }
 
-// callIOD is askIOD without the time limit.
+// callIOD is askIODOnce without the time limit.
 func callIOD(ctx context.Context, method string, params, reply any) error {
 	c, err := api.DialPath(ctx, keeper.IODSocket)
 	if err != nil {
@@ -128,7 +133,12 @@ func (s *Snapshot) takeAliased(f *openFile) (bool, error) {
 	}
 	in := &Inode{Path: []byte(f.link), Mode: f.stat.Mode, Number: f.stat.Ino, Written: true}
 	file := sys.FileID{Device: f.stat.Dev, Inode: f.stat.Ino}
-	err := askIOD(context.Background(), api.MethodShmAlias, file, &in.Alias)
+	err := api.Repeat(context.Background(), func() error {
+		if err := unix.Stat(f.path(), new(unix.Stat_t)); err != nil { // a new iod learns the inode number from this
+			return fmt.Errorf("stat %s: %w", f.link, err)
+		}
+		return askIODOnce(context.Background(), api.MethodShmAlias, file, &in.Alias)
+	})
 	if errors.Is(err, errNoRole) || err == nil && in.Alias == "" {
 		return false, nil
 	}

@@ -72,8 +72,8 @@ func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func(
 // cannot wait for them.
 func (env *daemonEnv) cleanUpIPC(pid int32) {
 	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
-		// fails only if iod has exited
-		_ = callSocket(env.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil)
+		// fails only if iod keeps exiting
+		_ = api.Ask(env.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil)
 		return
 	}
 	if _, err := os.Lstat(api.SysVWaits); err != nil {
@@ -81,7 +81,7 @@ func (env *daemonEnv) cleanUpIPC(pid int32) {
 	}
 	ctx, cancel := context.WithTimeout(env.ctx, protocol.GraceTimeout)
 	defer cancel()
-	_ = callSocket(ctx, keeper.IODSocket, api.MethodWithdraw, struct{}{}, nil) // an older iod marks no PIDs
+	_ = api.Ask(ctx, keeper.IODSocket, api.MethodWithdraw, struct{}{}, nil) // an older iod marks no PIDs
 }
 
 func (env *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == env.c.Node }
