@@ -19,6 +19,7 @@ const (
 	methodWait      = "ssi.ipc.sysv.SysV/Wait"
 	methodSettle    = "ssi.ipc.sysv.SysV/Settle"
 	methodWatch     = "ssi.ipc.sysv.SysV/Watch"
+	methodUndone    = "ssi.ipc.sysv.SysV/Undone"
 	methodList      = "ssi.ipc.sysv.SysV/List"
 	methodOperating = "ssi.ipc.sysv.SysV/Operating"
 )
@@ -76,10 +77,11 @@ func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err er
 	h.Transport.Handle(methodSettle, ics.Unary(s.settle))
 	h.Transport.Handle(methodSettleLate, ics.Unary(s.settle))
 	h.Transport.HandleStream(methodWatch, ics.Streaming(s.watched.watch))
+	h.Transport.Handle(methodUndone, ics.Unary(s.undo.undone))
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
 	h.Transport.Handle(methodOperating, ics.Unary(s.operating))
 	h.API.Handle(api.MethodWithdraw, api.Limited(true, api.Answers(s.watched.withdraw)))
-	h.API.Handle(api.MethodAwaitCleanup, api.Answers(s.watched.awaitCleanup))
+	h.API.Handle(api.MethodAwaitCleanup, api.Answers(s.awaitCleanup))
 	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
 	h.API.Handle(api.MethodSysV, api.Answers(s.objects))
 	h.API.Handle(api.MethodKeepUndo, api.Limited(true, api.Answers(s.undo.keep)))

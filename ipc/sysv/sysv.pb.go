@@ -347,12 +347,13 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +
 	"\x06itself\x18\x03 \x01(\bR\x06itself\"\x1b\n" +
 	"\x05Calls\x12\x12\n" +
-	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\xcb\x02\n" +
+	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\x83\x03\n" +
 	"\x04SysV\x121\n" +
 	"\x03Try\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x124\n" +
 	"\x04Wait\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply0\x01\x124\n" +
 	"\x06Settle\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x127\n" +
-	"\x05Watch\x12\x15.ssi.ipc.sysv.Process\x1a\x15.ssi.ipc.sysv.Process0\x01\x122\n" +
+	"\x05Watch\x12\x15.ssi.ipc.sysv.Process\x1a\x15.ssi.ipc.sysv.Process0\x01\x126\n" +
+	"\x06Undone\x12\x15.ssi.ipc.sysv.Process\x1a\x15.ssi.ipc.sysv.Process\x122\n" +
 	"\x04List\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x127\n" +
 	"\tOperating\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.CallsB\x0eZ\fssi/ipc/sysvb\x06proto3"
 
@@ -380,16 +381,18 @@ var file_ipc_sysv_sysv_proto_depIdxs = []int32{
 	0, // 1: ssi.ipc.sysv.SysV.Wait:input_type -> ssi.ipc.sysv.Request
 	0, // 2: ssi.ipc.sysv.SysV.Settle:input_type -> ssi.ipc.sysv.Request
 	2, // 3: ssi.ipc.sysv.SysV.Watch:input_type -> ssi.ipc.sysv.Process
-	0, // 4: ssi.ipc.sysv.SysV.List:input_type -> ssi.ipc.sysv.Request
-	0, // 5: ssi.ipc.sysv.SysV.Operating:input_type -> ssi.ipc.sysv.Request
-	1, // 6: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
-	1, // 7: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
-	1, // 8: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
-	2, // 9: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
-	1, // 10: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
-	3, // 11: ssi.ipc.sysv.SysV.Operating:output_type -> ssi.ipc.sysv.Calls
-	6, // [6:12] is the sub-list for method output_type
-	0, // [0:6] is the sub-list for method input_type
+	2, // 4: ssi.ipc.sysv.SysV.Undone:input_type -> ssi.ipc.sysv.Process
+	0, // 5: ssi.ipc.sysv.SysV.List:input_type -> ssi.ipc.sysv.Request
+	0, // 6: ssi.ipc.sysv.SysV.Operating:input_type -> ssi.ipc.sysv.Request
+	1, // 7: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
+	1, // 8: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
+	1, // 9: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
+	2, // 10: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
+	2, // 11: ssi.ipc.sysv.SysV.Undone:output_type -> ssi.ipc.sysv.Process
+	1, // 12: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
+	3, // 13: ssi.ipc.sysv.SysV.Operating:output_type -> ssi.ipc.sysv.Calls
+	7, // [7:14] is the sub-list for method output_type
+	0, // [0:7] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name

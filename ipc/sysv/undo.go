@@ -38,6 +38,7 @@ type undo struct {
 
 	mu        sync.Mutex
 	processes map[processKey]*process
+	applying  sync.Map // has the processKey of each process that is in apply
 }
 
 // processKey names a process wherever it runs. Its origin has its PID for as long as it lives, if only in a surrogate.
@@ -270,6 +271,8 @@ func (u *undo) follow(p *process) {
 
 // apply applies the adjustments of a process that has ended, and forgets it.
 func (u *undo) apply(p *process) {
+	u.applying.Store(p.key, nil)
+	defer u.applying.Delete(p.key)
 	u.mu.Lock()
 	delete(u.processes, p.key)
 	_ = os.Remove(p.key.marker()) // a stale one only costs a question

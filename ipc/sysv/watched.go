@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -29,6 +30,8 @@ const (
 // deputy that waits for them.
 type watched struct {
 	epoll int // of their pidfds
+	// inherited has the api.SysVWatched files of earlier daemons. It is constant after open.
+	inherited []string
 
 	mu     sync.Mutex
 	left   map[int32]*remains // by pidfd
@@ -47,6 +50,7 @@ type remains struct {
 
 func (w *watched) open() (err error) {
 	w.left, w.pids = map[int32]*remains{}, map[int32]bool{}
+	w.inherited, _ = filepath.Glob(api.SysVWatched + "*") // the pattern is valid
 	w.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	return os.NewSyscallError("epoll_create1", err)
 }
@@ -142,18 +146,6 @@ func (w *watched) sweep() {
 			delete(w.pids, pid)
 		}
 	}
-}
-
-// awaitCleanup serves api.MethodAwaitCleanup.
-func (w *watched) awaitCleanup(ctx context.Context, of api.Undo) (none struct{}, _ error) {
-	for _, r := range w.flushLate(func(r *remains) bool { return r.pid == of.PID }) {
-		select {
-		case <-r.gone:
-		case <-ctx.Done():
-			return none, context.Cause(ctx)
-		}
-	}
-	return none, nil
 }
 
 // withdraw serves api.MethodWithdraw.

@@ -41,15 +41,16 @@ func sysvFrozenNode(c *harness.Cluster) {
 }
 
 // sysvUndoBeforeWait checks that a parent on the home of a set sees the adjustment applied as soon as wait(2) returns,
-// even if the child's node is slow or the child is killed.
+// even if the child's node is slow, the child is killed, or the parent's iod exits meanwhile.
 func sysvUndoBeforeWait(c *harness.Cluster) {
 	c.Expect(nil, withSysV(`s = call("semget", 0, 1, 0o600)
-def iod(how): subprocess.run(["onnode", "-n", "2", "sh", "-c", f"kill -{how} $(localview pgrep -P 1 -xf ssi.iod)"])
-for end in signal.SIGTERM, signal.SIGKILL:
+def iod(how, n="2"):
+    subprocess.run(["onnode", "-n", n, "sh", "-c", f"kill -{how} $(localview pgrep -o -P 1 -xf ssi.iod)"])
+for end, own in (signal.SIGTERM, "0"), (signal.SIGKILL, "0"), (signal.SIGKILL, "KILL"), (signal.SIGKILL, "TERM"):
     child = Child(lambda: (migrate(2), semop(s, (0, 1, UNDO)), time.sleep(999)))
     until(lambda: values(s, 1) == (1,)), iod("STOP")
-    slow = Child(lambda: (time.sleep(1.5), iod("CONT")))
-    os.kill(child.pid, end), child.result(), print(values(s, 1)), slow.result()`)+"; ipcrm -a", `^(\(0,\)\n){2}$`)
+    slow = Child(lambda: (time.sleep(0.3), iod(own, "1"), time.sleep(1.2), iod("CONT")))
+    os.kill(child.pid, end), child.result(), print(values(s, 1)), slow.result()`)+"; ipcrm -a", `^(\(0,\)\n){4}$`)
 }
 
 // sysvSetDuringMove calls SETVAL when a process has given up its adjustments and iod has not taken them yet.
@@ -70,18 +71,19 @@ func sysvCrashDuringMove(c *harness.Cluster) {
 	c.Expect(nil, withSysV(`N = 150
 def daemon(name): return int(subprocess.check_output(["localview", "pgrep", "-o", "-P", "1", "-xf", "ssi " + name]))
 for returns in False, True:
-    s = call("semget", 0, N + 1, 0o600)
+    s = call("semget", 0, N + 2, 0o600)
     semop(s, *[(n, 5, 0) for n in range(N)])
     child = Child(lambda: (semop(s, *[(n, 1, UNDO) for n in range(N)]), returns and migrate(2), semop(s, (N, -1, 0)),
-        migrate(1 if returns else 2), semop(s, (N, -1, 0))))
+        migrate(1 if returns else 2), semop(s, (N + 1, 1, 0)), semop(s, (N, -1, 0))))
     def waits(): until(lambda: call("semctl", s, N, GETNCNT) == 1)
+    def moving(): return call("semctl", s, N + 1, GETVAL) == 0  # a slow test can miss the transfer
     waits()
     iod, others = daemon("iod"), (os.getpid(), daemon("rexecd"))
     semop(s, (0, 1, 0), (0, -1, 0), (N, 1, 0))
-    while returns and call("semctl", s, 0, GETPID) in others: pass
-    while not os.path.exists(f"`+api.SysVUndo+`{child.pid}"): pass
-    os.kill(iod, signal.SIGKILL), waits(), print(set(values(s, N + 1)[:N]))
+    while returns and call("semctl", s, 0, GETPID) in others and moving(): pass
+    while not os.path.exists(f"`+api.SysVUndo+`{child.pid}") and moving(): pass
+    os.kill(iod, signal.SIGKILL), waits(), print(set(values(s, N + 2)[:N]))
     semop(s, (N, 1, 0)), child.result()
-    until(lambda: not os.path.exists(f"`+api.SysVUndo+`{child.pid}") and values(s, N + 1)[N - 1] < 6)
-    print(set(values(s, N + 1)[:N]))`)+"; ipcrm -a", `^(\{6\}\n\{5\}\n){2}$`)
+    until(lambda: not os.path.exists(f"`+api.SysVUndo+`{child.pid}") and values(s, N + 2)[N - 1] < 6)
+    print(set(values(s, N + 2)[:N]))`)+"; ipcrm -a", `^(\{6\}\n\{5\}\n){2}$`)
 }
