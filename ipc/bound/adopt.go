@@ -61,7 +61,8 @@ func listenAt(a special.Adoption, fd, file int) error {
 // would otherwise find the adopted listener, and the server would get each connection twice.
 func (s *sockets) awaitAttempts(ctx context.Context, file special.File) error {
 	for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) {
-		if !s.attempts.pending(file) {
+		s.attempts.expireFile(file, time.Now(), s.accept)
+		if s.accept(file); !s.attempts.dialing(file) {
 			return nil
 		}
 	}

@@ -53,6 +53,9 @@ type attempt struct {
 	link    *relay.Link // nil if it is not made yet
 }
 
+// dialed reports whether the server may have a connection for the attempt, which must not be busy.
+func (a *attempt) dialed() bool { return a.setup.Node != 0 }
+
 func (a *attempt) close() {
 	if a.setup.Close(); a.link != nil {
 		a.link.Close()
@@ -76,7 +79,7 @@ func (as *attempts) begin(r *relay.Relay, call relay.Call, t thread, refused boo
 	file := special.File(call.Address)
 	for _, a := range as.byFile[file] {
 		if t.Cookie != 0 && a.Cookie == t.Cookie && a.refused == refused && samePeer(a.who, call.Who) {
-			if a.busy {
+			if a.busy || !a.dialed() && as.adoptions[file] > 0 {
 				return nil
 			}
 			a.thread, a.busy = t, true
@@ -126,6 +129,13 @@ func (as *attempts) pending(file special.File) bool {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	return len(as.byFile[file]) > 0
+}
+
+// dialing reports whether an attempt for a file has dialed, or may be doing so.
+func (as *attempts) dialing(file special.File) bool {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	return slices.ContainsFunc(as.byFile[file], func(a *attempt) bool { return a.busy || a.dialed() })
 }
 
 // idle returns the attempts of a file that are not busy and match, and copies of their threads. Examining a thread
@@ -183,14 +193,19 @@ func (as *attempts) expire(accept func(special.File)) {
 	as.mu.Lock()
 	files := slices.Collect(maps.Keys(as.byFile))
 	as.mu.Unlock()
-	old := func(a *attempt) bool { return !a.busy && time.Since(a.since) > idleTime }
 	for _, file := range files {
-		all, threads := as.idle(file, old)
-		for i, a := range all {
-			if threads[i].returned() {
-				accept(file)
-				as.abandon(file, func(b *attempt) bool { return b == a && old(b) })
-			}
+		as.expireFile(file, time.Now().Add(-idleTime), accept)
+	}
+}
+
+// expireFile is like expire for the attempts of one file that were paused before a time.
+func (as *attempts) expireFile(file special.File, before time.Time, accept func(special.File)) {
+	old := func(a *attempt) bool { return !a.busy && a.since.Before(before) }
+	all, threads := as.idle(file, old)
+	for i, a := range all {
+		if threads[i].returned() {
+			accept(file)
+			as.abandon(file, func(b *attempt) bool { return b == a && old(b) })
 		}
 	}
 }

@@ -63,19 +63,22 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 func (s *sockets) run(ctx context.Context) error {
 	s.resuming.Do(s.resume)
 	for retry.Pause(ctx, idleTime) == nil {
-		s.attempts.expire(func(file special.File) {
-			if p := s.proxyOf(file); p != nil {
-				p.mu.Lock()
-				defer p.mu.Unlock()
-				p.accept()
-			}
-		})
+		s.attempts.expire(s.accept)
 	}
 	s.mu.Lock()
 	s.stop() // under the lock, so that no proxy is added after it
 	s.mu.Unlock()
 	s.wg.Wait()
 	return nil
+}
+
+// accept joins the connections that wait at the proxy of a file.
+func (s *sockets) accept(file special.File) {
+	if p := s.proxyOf(file); p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.accept()
+	}
 }
 
 func boundHere(file string) (_ []byte, ok bool) {

@@ -1,6 +1,7 @@
 package bound
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -55,4 +56,24 @@ func TestProxyShares(t *testing.T) {
 		}
 		return p.close
 	})
+}
+
+func TestAwaitAttempts(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // so it checks only once
+	// Thread 0 does not exist, so its call is always "".
+	for name, c := range map[string]struct {
+		attempt
+		waits bool
+	}{
+		"busy":       {attempt{busy: true}, true},
+		"dialed":     {attempt{setup: &relay.Setup{SetupState: relay.SetupState{Node: 2}}}, true},
+		"not dialed": {attempt{setup: &relay.Setup{}}, false},
+		"returned":   {attempt{thread: thread{Call: "connect"}, since: time.Now().Add(-time.Millisecond)}, false},
+	} {
+		s := &sockets{attempts: attempts{byFile: map[special.File][]*attempt{"file": {&c.attempt}}}}
+		if err := s.awaitAttempts(ctx, "file"); (err != nil) != c.waits {
+			t.Errorf("%s: got %v; want waiting to be %v", name, err, c.waits)
+		}
+	}
 }

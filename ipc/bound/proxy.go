@@ -81,7 +81,9 @@ func (p *proxy) expect(link *relay.Link, tid int) (used bool, err error) {
 		p.as = link.Peer
 	}
 	p.accept() // so what is left for this thread is of a call that has failed
-	p.sockets.attempts.abandon(p.file(), func(a *attempt) bool { return !a.busy && a.TID == tid && a.link != nil })
+	p.sockets.attempts.abandon(p.file(), func(a *attempt) bool {
+		return !a.busy && a.TID == tid && (a.link != nil || !a.dialed())
+	})
 	return true, nil
 }
 
