@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -23,6 +24,8 @@ const (
 	maxDialing = 64
 	// dialTime is how long the home of a socket of datagrams has to answer. bind(2) may wait for that.
 	dialTime = time.Second
+	// connectTime is how long an accepted client waits for the server, except in a network outage.
+	connectTime = 30 * time.Second
 )
 
 // proxy has the name of another node's socket on this one.
@@ -158,7 +161,9 @@ func (s *Sockets) accept(ctx context.Context, p *proxy) {
 // carry joins a client with the server, or closes its connection.
 func (s *Sockets) carry(ctx context.Context, server id.Node, client *relay.Setup) {
 	client.Call.Who = clientOf(client.End(), string(client.Call.Address))
-	link, err := client.Dial(ctx, server)
+	dialing, cancel := s.host.WithTimeout(iod.ThroughOutages(ctx), connectTime)
+	defer cancel()
+	link, err := client.Dial(dialing, server)
 	if err == nil {
 		err = client.Join(link, relay.End{})
 	} else if ctx.Err() == nil { // else the next daemon continues
