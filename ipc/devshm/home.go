@@ -22,7 +22,7 @@ const maxTold = 1 << 16
 
 // has is for names.New.
 func (s *Server) has(name string) ([]byte, bool) {
-	if s.serves.Err() != nil || !plain(name) {
+	if s.absent() || !plain(name) {
 		return nil, false
 	}
 	a := s.tmpfs.shared(name)

@@ -26,8 +26,8 @@ func marked(fd int) bool {
 
 // alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
 func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
-	if s.serves.Err() != nil || file.Device != s.device {
-		return "", nil //nolint:nilerr // a file that this server does not serve has no alias
+	if s.absent() || file.Device != s.device {
+		return "", nil // a file that this server does not serve has no alias
 	}
 	s.mu.Lock()
 	node, seen := s.nodes[file.Inode]
@@ -65,7 +65,9 @@ func (s *Server) recognize(pid int, m sys.Mapping) (*dsm.Object, error) {
 	var root unix.Stat_t
 	var file *os.File
 	switch {
-	case s.serves.Err() != nil:
+	case s.stopping():
+		return nil, errStopping
+	case s.absent():
 	case m.File.Device == s.device:
 		if node, ok := s.nodeAt(dsm.FileOf(pid, m)); ok && homeOf(node) == 0 {
 			file, _ = s.tmpfs.open(node) // the process has ended

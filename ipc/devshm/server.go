@@ -100,8 +100,8 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	}
 	s.names = names.New(h, "devshm", s.has)
 	s.renames = names.New(h, "devshm-rename", func(string) ([]byte, bool) { return nil, false })
-	h.HandleOnce(s.serves, methodDo, ics.Unary(s.serve))
-	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
+	h.HandleOnce(s.serves, methodDo, s.unlessStopping(ics.Unary(s.serve)))
+	h.Transport.Handle(methodOpen, s.unlessStopping(ics.Unary(s.openHere)))
 	h.HandleWaiting(call.MmapX64, s.mmap)
 	h.Calls.Handle(call.Mmap32, s.mmap32)
 	h.Calls.Handle(call.OldMmap32, s.mmap32)
@@ -234,13 +234,19 @@ func (s *Server) run(ctx context.Context) error {
 	return s.conn.ServeInline(ctx, func(r *fuse.Request) {
 		s.asked.Store(true)
 		s.handle(ctx, r)
-	}, func() { s.end(nil) })
+	}, func() {
+		if ctx.Err() != nil {
+			s.end(errStopping)
+		} else {
+			s.end(nil)
+		}
+	})
 }
 
 // files serves api.MethodShmFiles.
 func (s *Server) files(context.Context, struct{}) (all api.ShmFiles, _ error) {
 	all.Files = []api.ShmFile{}
-	if s.serves.Err() == nil {
+	if !s.absent() {
 		for _, n := range s.listShared() {
 			a := n.GetAttr()
 			all.Files = append(all.Files, api.ShmFile{Name: string(n.GetName()), Size: a.GetSize(), UID: a.GetUid(),
