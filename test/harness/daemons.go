@@ -83,7 +83,8 @@ func (c *Cluster) NodeDaemon(n id.Node) (pid string, memory, files int) {
 func (c *Cluster) KillDaemon(n id.Node, role string) {
 	c.T.Helper()
 	// A helper of an earlier daemon has the same parent and command line.
-	find := `for p in $(pgrep -P 1 -xf "ssi $0"); do grep -qsvx ssi-stream /proc/$p/comm && exec echo $p; done; exit 1`
+	find := `for p in $(pgrep -P 1 -xf "ssi $0"); do grep -qsvx ssi-stream /proc/$p/comm && echo $p && exit
+		done; exit 1`
 	before := strings.TrimSpace(c.Must(n, "sh", "-c", find, role))
 	c.Must(n, "kill", "-9", before)
 	testkit.Eventually(c.T, "a new "+role, func() bool {
