@@ -120,7 +120,8 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 			log.Error("spawn daemon", "op", "accept", "err", err)
 			return 1
 		}
-		if err := s.connection(fd); err != nil {
+		// A client that only peeks at its reply resets the connection; see exchangeRecorded.
+		if err := s.connection(fd); err != nil && !errors.Is(err, unix.ECONNRESET) {
 			log.Warn("a request to the spawn daemon failed", "op", "spawn", "err", err)
 		}
 		_ = unix.Close(fd)
