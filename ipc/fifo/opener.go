@@ -158,11 +158,6 @@ func (s *fifos) usher(f *fifo, d *door, mode int) error {
 	if !s.busy(d) {
 		return nil
 	}
-	return s.openPartner(f, d, mode)
-}
-
-// openPartner is usher, but opens the fifo even if all openers have finished.
-func (s *fifos) openPartner(f *fifo, d *door, mode int) error {
 	fd, err := f.file.Open(mode)
 	if err != nil {
 		return err

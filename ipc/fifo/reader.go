@@ -223,12 +223,7 @@ func (s *fifos) sink(f *fifo, from id.Node) relay.End {
 		More: func(fd int) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			opening := f.readers.busy()
-			// The link calls More only after an event. Closing a partner causes one.
-			if opening && f.readers.partner == nil {
-				s.start(f, func() { _ = s.openPartner(f, &f.readers, unix.O_RDWR) }) // else the next write ends it
-			}
-			w.over = !opening && sys.Unread(fd) == 0 && sys.Events(fd, 0)&unix.POLLERR != 0
+			w.over = !f.readers.busy() && sys.Unread(fd) == 0 && sys.Events(fd, 0)&unix.POLLERR != 0
 			return !w.over
 		},
 		Joined: func(l *relay.Link) {
