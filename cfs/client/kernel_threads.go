@@ -118,18 +118,21 @@ func (c *Client) awaitProgress(tids []uint32) {
 // systemCall returns the text of /proc/TID/syscall once a thread that has sent a request sleeps. It returns
 // special.Running for a thread that keeps computing, and therefore does not wait for the answer.
 func (c *Client) systemCall(tid uint32) (call string) {
-	const busyTicks = 3
-	var first threadState
+	// One stall of the CPU can charge the thread many ticks, so only separate increases show that it computes.
+	const busyIncreases = 3
+	var last threadState
+	increases := 0
 	c.poll(func() bool {
 		line, _ := proc.SyscallLineAt(c.proc, int(tid), make([]byte, 256)) // empty on error
 		if call = string(line); call != special.Running {
 			return true
 		}
 		now := c.threadState(tid)
-		if !first.runnable {
-			first = now
+		if last.runnable && now.ticks > last.ticks {
+			increases++
 		}
-		return now.ticks >= first.ticks+busyTicks
+		last = now
+		return increases >= busyIncreases
 	})
 	return call
 }

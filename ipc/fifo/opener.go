@@ -25,6 +25,8 @@ type opener struct {
 	// A loop makes the same call for another file, whose path is at the same address.
 	PathAt uint64 `json:"path_at"`
 	Path   []byte `json:"path"`
+
+	suspectAt int // the ticks at which it first seemed to be computing, or 0
 }
 
 func newOpener(u special.Use) opener {
@@ -38,13 +40,29 @@ func (o opener) path() []byte {
 	return path
 }
 
-// through reports whether it has left the call. Of one that runs that is not to be seen, but an open does not take two
-// ticks of the processor.
-func (o opener) through() bool {
-	if call := special.Doing(o.TID); call != special.Running {
-		return call != o.Call || !bytes.Equal(o.path(), o.Path)
+// through reports whether the thread has left the call. /proc does not show the call of a running thread, but an open
+// uses almost no CPU time.
+func (o *opener) through() bool {
+	const confirmTime = 50 * time.Millisecond
+	mayWait := o.suspectAt == 0 // once for each open, because some callers do not ask again
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		if call := special.Doing(o.TID); call != special.Running {
+			return call != o.Call || !bytes.Equal(o.path(), o.Path)
+		} else if o.computes(ticks(o.TID)) {
+			return true
+		} else if o.suspectAt == 0 || !mayWait || time.Since(began) > confirmTime {
+			return false
+		}
 	}
-	return ticks(o.TID) > o.Ticks+2
+}
+
+// computes reports whether a running thread that has used the given ticks is past its open. Interrupts or a stalled
+// virtual CPU can charge a thread many ticks at once, so the ticks must then increase again.
+func (o *opener) computes(used int) bool {
+	if o.suspectAt == 0 && used > o.Ticks+2 {
+		o.suspectAt = used
+	}
+	return o.suspectAt != 0 && used > o.suspectAt+1
 }
 
 // ticks is utime and stime of a thread: proc_pid_stat(5).
@@ -93,7 +111,11 @@ func (d *door) remove(tid int, current uint64) {
 
 // busy forgets those that are through, and reports whether any are left.
 func (d *door) busy() bool {
-	d.forget(opener.through)
+	through := map[int]bool{}
+	for i := range d.openers {
+		through[d.openers[i].TID] = d.openers[i].through()
+	}
+	d.forget(func(o opener) bool { return through[o.TID] })
 	return len(d.openers) > 0
 }
 
