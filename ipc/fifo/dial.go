@@ -16,6 +16,13 @@ import (
 // dial makes the link unless there is one, or no reader, or no writer. called says that there is a reader; otherwise
 // there is a writer. Dialing continues after ctx has ended, because it may already have completed a program's open.
 func (s *fifos) dial(ctx context.Context, f *fifo, to id.Node, who sys.Identity, called bool) error {
+	// If this node has just lost ownership, an admit that is still running would take the new end for a reader.
+	select {
+	case f.admitting <- struct{}{}:
+		<-f.admitting
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 	select {
 	case f.dialing <- struct{}{}:
 	case <-ctx.Done():

@@ -343,7 +343,7 @@ def fifo_blocking():
 @case
 def fifo_races():
     a.do("os.mkfifo(name)")
-    for n in range(20):
+    for n in range(300):
         agents = [a, b, c]
         reader, writer = agents[n % 3], agents[(n + 1 + n // 3 % 2) % 3]
         reader.start("with open(name) as f: text = f.read()\ntext")
