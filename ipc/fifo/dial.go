@@ -28,7 +28,9 @@ func (s *fifos) dial(ctx context.Context, f *fifo, to id.Node, who sys.Identity,
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+	f.checking.Lock() // the same holds for reads
 	setup := s.relay.NewSetup(relay.Call{Kind: kind, Address: []byte(f.file), Name: s.nameOf(f), Who: who})
+	f.checking.Unlock()
 	setup.Node = to
 	select {
 	case err := <-s.startLink(f, setup, called):

@@ -70,6 +70,7 @@ type fifo struct {
 	inlets    map[*relay.Link]*flow // from other nodes
 	leftovers map[id.Node]*leftover
 	admitting chan struct{} // a lock
+	checking  sync.Mutex    // held while a reader is sought for one more writer
 
 	dialing chan struct{} // a lock
 	writers door

@@ -243,6 +243,8 @@ func (s *fifos) sink(f *fifo, from id.Node) relay.End {
 func (s *fifos) reads(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
 	f := s.get(special.File(file.GetValue()))
 	defer s.put(f)
+	f.checking.Lock()
+	defer f.checking.Unlock()
 	from := ics.Caller(ctx)
 	fd, err := s.openSink(f, from.Node, nil)
 	return wrapperspb.Bool(err == nil && unix.Close(fd) == nil), nil
