@@ -24,7 +24,7 @@ func (s *Server) content(ctx context.Context, r *Request, reply *Reply) error {
 		return s.coherently(ctx, o, r, reply)
 	}
 	defer s.sharing.RUnlock()
-	do := func(fd int) error { return natively(fd, r, reply) }
+	do := func(fd int) error { return s.natively(fd, r, reply) }
 	if file := s.held.file(r.GetNode()); file != nil {
 		if err := sys.Control(file, do); !closing(err) {
 			return err
@@ -39,7 +39,7 @@ func (s *Server) content(ctx context.Context, r *Request, reply *Reply) error {
 }
 
 // natively is content for a file that no other node maps.
-func natively(fd int, r *Request, reply *Reply) (err error) {
+func (s *Server) natively(fd int, r *Request, reply *Reply) (err error) {
 	offset, n := int64(r.GetOffset()), 0
 	switch fuse.Op(r.GetOp()) {
 	case fuse.Setattr:
@@ -49,12 +49,7 @@ func natively(fd int, r *Request, reply *Reply) (err error) {
 		n, err = unix.Pread(fd, b, offset)
 		reply.Data = b[:max(n, 0)]
 	case fuse.Write:
-		flags := 0
-		if r.GetFlags()&unix.O_APPEND != 0 {
-			flags = unix.RWF_APPEND
-		}
-		n, err = unix.Pwritev2(fd, [][]byte{r.GetData()}, offset, flags)
-		reply.Count = uint64(n)
+		err = s.writeNative(fd, r, reply)
 	case fuse.Fallocate:
 		err = unix.Fallocate(fd, r.GetFlags(), offset, int64(r.GetSize()))
 	case fuse.Lseek:
@@ -76,14 +71,7 @@ func (s *Server) coherently(ctx context.Context, o *dsm.Object, r *Request, repl
 			reply.Data, err = b[:n], nil
 		}
 	case fuse.Write:
-		if r.GetFlags()&unix.O_APPEND != 0 {
-			s.appending.Lock()
-			defer s.appending.Unlock()
-			offset = o.Size()
-		}
-		if n, err = o.WriteAt(ctx, r.GetData(), offset); n > 0 {
-			reply.Count, err = uint64(n), nil
-		}
+		err = s.writeShared(ctx, o, r, reply)
 	case fuse.Fallocate:
 		if r.GetFlags() != 0 {
 			return unix.EINVAL // after EOPNOTSUPP programs do not ask again

@@ -39,9 +39,11 @@ type Request struct {
 	Tag    uint64                 `protobuf:"varint,12,opt,name=tag,proto3" json:"tag,omitempty"` // identifies a lock request among those of its node
 	// The sender of a lock request raises the epoch when it starts and after each failed call. The home rejects lower
 	// epochs than it has seen, so that an abandoned request cannot undo a later one.
-	Epoch          uint64 `protobuf:"varint,13,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	KillPrivileges bool   `protobuf:"varint,14,opt,name=kill_privileges,json=killPrivileges,proto3" json:"kill_privileges,omitempty"` // a Write clears the set-user-ID and set-group-ID bits
-	Uid            uint32 `protobuf:"varint,15,opt,name=uid,proto3" json:"uid,omitempty"`                                             // the user who is charged for a lock
+	Epoch          uint64  `protobuf:"varint,13,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	KillPrivileges bool    `protobuf:"varint,14,opt,name=kill_privileges,json=killPrivileges,proto3" json:"kill_privileges,omitempty"` // a Write clears the set-user-ID and set-group-ID bits
+	Uid            uint32  `protobuf:"varint,15,opt,name=uid,proto3" json:"uid,omitempty"`                                             // the user who is charged for a lock
+	Origin         *Origin `protobuf:"bytes,16,opt,name=origin,proto3" json:"origin,omitempty"`                                        // set for a change that must take effect once
+	Only           uint64  `protobuf:"varint,17,opt,name=only,proto3" json:"only,omitempty"`                                           // if set, an Unlink removes no other file than this one
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -181,6 +183,231 @@ func (x *Request) GetUid() uint32 {
 	return 0
 }
 
+func (x *Request) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+func (x *Request) GetOnly() uint64 {
+	if x != nil {
+		return x.Only
+	}
+	return 0
+}
+
+// Origin identifies a request of a node's kernel across restarts of iod.
+type Origin struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Node    uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Mount   uint64                 `protobuf:"varint,2,opt,name=mount,proto3" json:"mount,omitempty"`     // differs after a reboot
+	Unique  uint64                 `protobuf:"varint,3,opt,name=unique,proto3" json:"unique,omitempty"`   // the kernel's number
+	Started uint64                 `protobuf:"varint,4,opt,name=started,proto3" json:"started,omitempty"` // rises when the node's iod restarts
+	// The requests below this number have been answered, except for the pending ones, which are sorted.
+	AnsweredBelow uint64   `protobuf:"varint,5,opt,name=answered_below,json=answeredBelow,proto3" json:"answered_below,omitempty"`
+	Pending       []uint64 `protobuf:"varint,6,rep,packed,name=pending,proto3" json:"pending,omitempty"`
+	Replaced      uint64   `protobuf:"varint,7,opt,name=replaced,proto3" json:"replaced,omitempty"` // the file on another node that a Rename replaces, as the sender names it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Origin) Reset() {
+	*x = Origin{}
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Origin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Origin) ProtoMessage() {}
+
+func (x *Origin) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Origin.ProtoReflect.Descriptor instead.
+func (*Origin) Descriptor() ([]byte, []int) {
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Origin) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Origin) GetMount() uint64 {
+	if x != nil {
+		return x.Mount
+	}
+	return 0
+}
+
+func (x *Origin) GetUnique() uint64 {
+	if x != nil {
+		return x.Unique
+	}
+	return 0
+}
+
+func (x *Origin) GetStarted() uint64 {
+	if x != nil {
+		return x.Started
+	}
+	return 0
+}
+
+func (x *Origin) GetAnsweredBelow() uint64 {
+	if x != nil {
+		return x.AnsweredBelow
+	}
+	return 0
+}
+
+func (x *Origin) GetPending() []uint64 {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+func (x *Origin) GetReplaced() uint64 {
+	if x != nil {
+		return x.Replaced
+	}
+	return 0
+}
+
+// Outcome is the home node's record of a change.
+type Outcome struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Origin        *Origin                `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
+	Op            uint32                 `protobuf:"varint,2,opt,name=op,proto3" json:"op,omitempty"`     // Write for an append, Setxattr for an attribute, Link for a name
+	Node          uint64                 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"` // the file, or the directory of the name
+	Name          []byte                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Before        uint64                 `protobuf:"varint,5,opt,name=before,proto3" json:"before,omitempty"` // the size, the number of attributes, or the file with the name
+	After         uint64                 `protobuf:"varint,6,opt,name=after,proto3" json:"after,omitempty"`
+	Done          bool                   `protobuf:"varint,7,opt,name=done,proto3" json:"done,omitempty"`
+	Shared        bool                   `protobuf:"varint,8,opt,name=shared,proto3" json:"shared,omitempty"`           // an append to a file that other nodes map
+	Interrupted   bool                   `protobuf:"varint,9,opt,name=interrupted,proto3" json:"interrupted,omitempty"` // an append whose data may be incomplete
+	Replaced      uint64                 `protobuf:"varint,10,opt,name=replaced,proto3" json:"replaced,omitempty"`      // from the Origin
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outcome) Reset() {
+	*x = Outcome{}
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outcome) ProtoMessage() {}
+
+func (x *Outcome) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
+func (*Outcome) Descriptor() ([]byte, []int) {
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Outcome) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+func (x *Outcome) GetOp() uint32 {
+	if x != nil {
+		return x.Op
+	}
+	return 0
+}
+
+func (x *Outcome) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Outcome) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Outcome) GetBefore() uint64 {
+	if x != nil {
+		return x.Before
+	}
+	return 0
+}
+
+func (x *Outcome) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *Outcome) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *Outcome) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+func (x *Outcome) GetInterrupted() bool {
+	if x != nil {
+		return x.Interrupted
+	}
+	return false
+}
+
+func (x *Outcome) GetReplaced() uint64 {
+	if x != nil {
+		return x.Replaced
+	}
+	return 0
+}
+
 type Lock struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Owner         uint64                 `protobuf:"varint,1,opt,name=owner,proto3" json:"owner,omitempty"`
@@ -195,7 +422,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -207,7 +434,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,7 +447,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{1}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Lock) GetOwner() uint64 {
@@ -273,13 +500,14 @@ type Reply struct {
 	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
 	Names         []*Name                `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
 	Locks         []*Lock                `protobuf:"bytes,6,rep,name=locks,proto3" json:"locks,omitempty"`
+	Outcome       *Outcome               `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"` // of an earlier attempt
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +519,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +532,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{2}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Reply) GetErrno() uint32 {
@@ -349,6 +577,13 @@ func (x *Reply) GetLocks() []*Lock {
 	return nil
 }
 
+func (x *Reply) GetOutcome() *Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return nil
+}
+
 type Attr struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -369,7 +604,7 @@ type Attr struct {
 
 func (x *Attr) Reset() {
 	*x = Attr{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +616,7 @@ func (x *Attr) String() string {
 func (*Attr) ProtoMessage() {}
 
 func (x *Attr) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +629,7 @@ func (x *Attr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attr.ProtoReflect.Descriptor instead.
 func (*Attr) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{3}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Attr) GetNode() uint64 {
@@ -491,7 +726,7 @@ type Time struct {
 
 func (x *Time) Reset() {
 	*x = Time{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +738,7 @@ func (x *Time) String() string {
 func (*Time) ProtoMessage() {}
 
 func (x *Time) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +751,7 @@ func (x *Time) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Time.ProtoReflect.Descriptor instead.
 func (*Time) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{4}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Time) GetSeconds() int64 {
@@ -543,7 +778,7 @@ type Name struct {
 
 func (x *Name) Reset() {
 	*x = Name{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -555,7 +790,7 @@ func (x *Name) String() string {
 func (*Name) ProtoMessage() {}
 
 func (x *Name) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -568,7 +803,7 @@ func (x *Name) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Name.ProtoReflect.Descriptor instead.
 func (*Name) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{5}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Name) GetName() []byte {
@@ -594,7 +829,7 @@ type Files struct {
 
 func (x *Files) Reset() {
 	*x = Files{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +841,7 @@ func (x *Files) String() string {
 func (*Files) ProtoMessage() {}
 
 func (x *Files) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +854,7 @@ func (x *Files) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Files.ProtoReflect.Descriptor instead.
 func (*Files) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{6}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Files) GetNodes() []uint64 {
@@ -633,7 +868,7 @@ var File_ipc_devshm_devshm_proto protoreflect.FileDescriptor
 
 const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\n" +
-	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xfa\x02\n" +
+	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xbe\x03\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\rR\x02op\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -650,21 +885,44 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x03tag\x18\f \x01(\x04R\x03tag\x12\x14\n" +
 	"\x05epoch\x18\r \x01(\x04R\x05epoch\x12'\n" +
 	"\x0fkill_privileges\x18\x0e \x01(\bR\x0ekillPrivileges\x12\x10\n" +
-	"\x03uid\x18\x0f \x01(\rR\x03uid\"\x80\x01\n" +
+	"\x03uid\x18\x0f \x01(\rR\x03uid\x12.\n" +
+	"\x06origin\x18\x10 \x01(\v2\x16.ssi.ipc.devshm.OriginR\x06origin\x12\x12\n" +
+	"\x04only\x18\x11 \x01(\x04R\x04only\"\xc1\x01\n" +
+	"\x06Origin\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x12\x14\n" +
+	"\x05mount\x18\x02 \x01(\x04R\x05mount\x12\x16\n" +
+	"\x06unique\x18\x03 \x01(\x04R\x06unique\x12\x18\n" +
+	"\astarted\x18\x04 \x01(\x04R\astarted\x12%\n" +
+	"\x0eanswered_below\x18\x05 \x01(\x04R\ransweredBelow\x12\x18\n" +
+	"\apending\x18\x06 \x03(\x04R\apending\x12\x1a\n" +
+	"\breplaced\x18\a \x01(\x04R\breplaced\"\x89\x02\n" +
+	"\aOutcome\x12.\n" +
+	"\x06origin\x18\x01 \x01(\v2\x16.ssi.ipc.devshm.OriginR\x06origin\x12\x0e\n" +
+	"\x02op\x18\x02 \x01(\rR\x02op\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\x04R\x04node\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\fR\x04name\x12\x16\n" +
+	"\x06before\x18\x05 \x01(\x04R\x06before\x12\x14\n" +
+	"\x05after\x18\x06 \x01(\x04R\x05after\x12\x12\n" +
+	"\x04done\x18\a \x01(\bR\x04done\x12\x16\n" +
+	"\x06shared\x18\b \x01(\bR\x06shared\x12 \n" +
+	"\vinterrupted\x18\t \x01(\bR\vinterrupted\x12\x1a\n" +
+	"\breplaced\x18\n" +
+	" \x01(\x04R\breplaced\"\x80\x01\n" +
 	"\x04Lock\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\x04R\x05owner\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\x04R\x03end\x12\x10\n" +
 	"\x03pid\x18\x04 \x01(\rR\x03pid\x12\x12\n" +
 	"\x04type\x18\x05 \x01(\rR\x04type\x12\x14\n" +
-	"\x05flock\x18\x06 \x01(\bR\x05flock\"\xc9\x01\n" +
+	"\x05flock\x18\x06 \x01(\bR\x05flock\"\xfc\x01\n" +
 	"\x05Reply\x12\x14\n" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12(\n" +
 	"\x04attr\x18\x02 \x01(\v2\x14.ssi.ipc.devshm.AttrR\x04attr\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04data\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12*\n" +
 	"\x05names\x18\x05 \x03(\v2\x14.ssi.ipc.devshm.NameR\x05names\x12*\n" +
-	"\x05locks\x18\x06 \x03(\v2\x14.ssi.ipc.devshm.LockR\x05locks\"\xd8\x02\n" +
+	"\x05locks\x18\x06 \x03(\v2\x14.ssi.ipc.devshm.LockR\x05locks\x121\n" +
+	"\aoutcome\x18\a \x01(\v2\x17.ssi.ipc.devshm.OutcomeR\aoutcome\"\xd8\x02\n" +
 	"\x04Attr\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
@@ -703,36 +961,41 @@ func file_ipc_devshm_devshm_proto_rawDescGZIP() []byte {
 	return file_ipc_devshm_devshm_proto_rawDescData
 }
 
-var file_ipc_devshm_devshm_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_ipc_devshm_devshm_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_ipc_devshm_devshm_proto_goTypes = []any{
 	(*Request)(nil), // 0: ssi.ipc.devshm.Request
-	(*Lock)(nil),    // 1: ssi.ipc.devshm.Lock
-	(*Reply)(nil),   // 2: ssi.ipc.devshm.Reply
-	(*Attr)(nil),    // 3: ssi.ipc.devshm.Attr
-	(*Time)(nil),    // 4: ssi.ipc.devshm.Time
-	(*Name)(nil),    // 5: ssi.ipc.devshm.Name
-	(*Files)(nil),   // 6: ssi.ipc.devshm.Files
+	(*Origin)(nil),  // 1: ssi.ipc.devshm.Origin
+	(*Outcome)(nil), // 2: ssi.ipc.devshm.Outcome
+	(*Lock)(nil),    // 3: ssi.ipc.devshm.Lock
+	(*Reply)(nil),   // 4: ssi.ipc.devshm.Reply
+	(*Attr)(nil),    // 5: ssi.ipc.devshm.Attr
+	(*Time)(nil),    // 6: ssi.ipc.devshm.Time
+	(*Name)(nil),    // 7: ssi.ipc.devshm.Name
+	(*Files)(nil),   // 8: ssi.ipc.devshm.Files
 }
 var file_ipc_devshm_devshm_proto_depIdxs = []int32{
-	3,  // 0: ssi.ipc.devshm.Request.attr:type_name -> ssi.ipc.devshm.Attr
-	1,  // 1: ssi.ipc.devshm.Request.lock:type_name -> ssi.ipc.devshm.Lock
-	3,  // 2: ssi.ipc.devshm.Reply.attr:type_name -> ssi.ipc.devshm.Attr
-	5,  // 3: ssi.ipc.devshm.Reply.names:type_name -> ssi.ipc.devshm.Name
-	1,  // 4: ssi.ipc.devshm.Reply.locks:type_name -> ssi.ipc.devshm.Lock
-	4,  // 5: ssi.ipc.devshm.Attr.atime:type_name -> ssi.ipc.devshm.Time
-	4,  // 6: ssi.ipc.devshm.Attr.mtime:type_name -> ssi.ipc.devshm.Time
-	4,  // 7: ssi.ipc.devshm.Attr.ctime:type_name -> ssi.ipc.devshm.Time
-	4,  // 8: ssi.ipc.devshm.Attr.btime:type_name -> ssi.ipc.devshm.Time
-	3,  // 9: ssi.ipc.devshm.Name.attr:type_name -> ssi.ipc.devshm.Attr
-	0,  // 10: ssi.ipc.devshm.DevShm.Do:input_type -> ssi.ipc.devshm.Request
-	6,  // 11: ssi.ipc.devshm.DevShm.Open:input_type -> ssi.ipc.devshm.Files
-	2,  // 12: ssi.ipc.devshm.DevShm.Do:output_type -> ssi.ipc.devshm.Reply
-	6,  // 13: ssi.ipc.devshm.DevShm.Open:output_type -> ssi.ipc.devshm.Files
-	12, // [12:14] is the sub-list for method output_type
-	10, // [10:12] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	5,  // 0: ssi.ipc.devshm.Request.attr:type_name -> ssi.ipc.devshm.Attr
+	3,  // 1: ssi.ipc.devshm.Request.lock:type_name -> ssi.ipc.devshm.Lock
+	1,  // 2: ssi.ipc.devshm.Request.origin:type_name -> ssi.ipc.devshm.Origin
+	1,  // 3: ssi.ipc.devshm.Outcome.origin:type_name -> ssi.ipc.devshm.Origin
+	5,  // 4: ssi.ipc.devshm.Reply.attr:type_name -> ssi.ipc.devshm.Attr
+	7,  // 5: ssi.ipc.devshm.Reply.names:type_name -> ssi.ipc.devshm.Name
+	3,  // 6: ssi.ipc.devshm.Reply.locks:type_name -> ssi.ipc.devshm.Lock
+	2,  // 7: ssi.ipc.devshm.Reply.outcome:type_name -> ssi.ipc.devshm.Outcome
+	6,  // 8: ssi.ipc.devshm.Attr.atime:type_name -> ssi.ipc.devshm.Time
+	6,  // 9: ssi.ipc.devshm.Attr.mtime:type_name -> ssi.ipc.devshm.Time
+	6,  // 10: ssi.ipc.devshm.Attr.ctime:type_name -> ssi.ipc.devshm.Time
+	6,  // 11: ssi.ipc.devshm.Attr.btime:type_name -> ssi.ipc.devshm.Time
+	5,  // 12: ssi.ipc.devshm.Name.attr:type_name -> ssi.ipc.devshm.Attr
+	0,  // 13: ssi.ipc.devshm.DevShm.Do:input_type -> ssi.ipc.devshm.Request
+	8,  // 14: ssi.ipc.devshm.DevShm.Open:input_type -> ssi.ipc.devshm.Files
+	4,  // 15: ssi.ipc.devshm.DevShm.Do:output_type -> ssi.ipc.devshm.Reply
+	8,  // 16: ssi.ipc.devshm.DevShm.Open:output_type -> ssi.ipc.devshm.Files
+	15, // [15:17] is the sub-list for method output_type
+	13, // [13:15] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_ipc_devshm_devshm_proto_init() }
@@ -746,7 +1009,7 @@ func file_ipc_devshm_devshm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_devshm_devshm_proto_rawDesc), len(file_ipc_devshm_devshm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

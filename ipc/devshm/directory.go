@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/fuse"
+	"ssi/internal/id"
 	"ssi/ipc/names"
 )
 
@@ -89,14 +90,16 @@ func (q request) make() (err error) {
 	if o.mode&unix.S_IFMT == unix.S_IFREG {
 		return q.create(o)
 	}
-	a, err := q.s.tmpfs.make(q.Node, q.Name, o, func(dir int) error {
-		switch q.Op {
-		case fuse.Symlink:
-			return unix.Symlinkat(q.Name2, dir, q.Name)
-		case fuse.Mkdir:
-			return unix.Mkdirat(dir, q.Name, 0)
-		}
-		return unix.Mknodat(dir, q.Name, o.mode&unix.S_IFMT, int(q.OpenIn().Rdev))
+	a, err := q.s.tmpfs.make(q.Node, q.Name, o, q.Resent, func(dir int) error {
+		return q.s.tmpfs.changeName(q.origin, q.Node, q.Name, 0, func() error {
+			switch q.Op {
+			case fuse.Symlink:
+				return unix.Symlinkat(q.Name2, dir, q.Name)
+			case fuse.Mkdir:
+				return unix.Mkdirat(dir, q.Name, 0)
+			}
+			return unix.Mknodat(dir, q.Name, o.mode&unix.S_IFMT, int(q.OpenIn().Rdev))
+		})
 	})
 	if err == nil {
 		q.Entry(q.s.entry(a))
@@ -106,6 +109,11 @@ func (q request) make() (err error) {
 
 // create makes a regular file.
 func (q request) create(o owner) error {
+	if earlier, _, err := q.earlierOutcome(false); err != nil {
+		return err
+	} else if earlier != nil {
+		return q.recreate(earlier.GetAfter())
+	}
 	name, taken := "", unix.EEXIST
 	if q.Op == fuse.Create && q.OpenIn().Flags&unix.O_EXCL == 0 {
 		taken = unix.ESTALE // the kernel begins anew, and looks at the permissions of what it finds
@@ -127,12 +135,31 @@ func (q request) create(o owner) error {
 	if q.Op != fuse.Mknod && !q.s.held.hasRoom(o.uid) { // before the name appears
 		return unix.ENFILE
 	}
-	file, a, err := q.s.tmpfs.create(q.Node, name, o)
+	file, a, err := q.s.tmpfs.create(q.origin, q.Node, name, o)
 	if errors.Is(err, unix.EEXIST) {
 		return taken
 	} else if err != nil {
 		return err
 	}
+	return q.created(file, a)
+}
+
+// recreate answers a request whose file the previous daemon has created. If the file has been removed since, the error
+// is ESTALE, and the kernel starts again.
+func (q request) recreate(node uint64) error {
+	a, err := q.s.tmpfs.stat(node)
+	if err != nil {
+		return err
+	}
+	file, err := q.s.tmpfs.open(node)
+	if err != nil {
+		return err
+	}
+	return q.created(file, a)
+}
+
+// created answers a request with a new file, and takes ownership of that.
+func (q request) created(file *os.File, a *Attr) error {
 	if q.Op == fuse.Mknod {
 		q.Entry(q.s.entry(a))
 		return file.Close()
@@ -152,7 +179,10 @@ func (q request) create(o owner) error {
 }
 
 func (q request) remove() error {
-	r := &Request{Op: uint32(fuse.Unlink), Node: q.Node, Name: []byte(q.Name)}
+	if earlier, _, err := q.earlierOutcome(q.Node == fuse.Root); earlier != nil || err != nil {
+		return err
+	}
+	r := &Request{Op: uint32(fuse.Unlink), Node: q.Node, Name: []byte(q.Name), Origin: q.origin}
 	if q.Op == fuse.Rmdir {
 		r.Flags = unix.AT_REMOVEDIR
 	}
@@ -204,6 +234,16 @@ func (q request) rename() error {
 		return err
 	}
 	defer unlock()
+	if earlier, home, err := q.earlierOutcome(to.Node == fuse.Root); err != nil {
+		return err
+	} else if earlier != nil {
+		q.s.names.Moved(q.Name2)
+		replaced := earlier.GetReplaced()
+		if replaced != 0 && !q.s.repeatable(q.ctx, homeOf(replaced), &Request{Only: replaced}) {
+			return unix.EIO
+		}
+		return q.finishRename(home, replaced)
+	}
 	moved, err := q.find(q.Node, q.Name)
 	if err != nil {
 		return err
@@ -214,7 +254,7 @@ func (q request) rename() error {
 		return err
 	}
 	defer release()
-	if replaced == nil {
+	if homeOf(replaced.GetNode()) == 0 {
 		replaced, _ = q.s.tmpfs.lookup(to.Node, q.Name2)
 	}
 	apart := replaced != nil && homeOf(replaced.GetNode()) != home
@@ -227,17 +267,33 @@ func (q request) rename() error {
 	if err := q.checkNewName(moved.GetNode(), to.Node, q.Name2); err != nil {
 		return err
 	}
+	if !apart {
+		replaced = nil
+	} else if q.origin != nil {
+		q.origin.Replaced = replaced.GetNode()
+	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
-		Name2: []byte(q.Name2), Flags: to.Flags})
+		Name2: []byte(q.Name2), Flags: to.Flags, Origin: q.origin})
 	if home != 0 || apart {
 		q.s.names.Moved(q.Name2)
 	}
-	if err == nil && home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
-		_, err = q.s.tmpfs.make(q.Node, q.Name, owner{q.UID, q.GID, unix.S_IFCHR}, func(int) error { return nil })
+	if err != nil {
+		return err
 	}
-	if err == nil && apart {
-		_, err = q.do(homeOf(replaced.GetNode()),
-			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2)})
+	return q.finishRename(home, replaced.GetNode())
+}
+
+// finishRename follows the Rename at a home node. replaced is the file that has the new name on another node, or 0.
+// It is safe to repeat.
+func (q request) finishRename(home id.Node, replaced uint64) (err error) {
+	to := q.NodeIn()
+	if home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
+		_, err = q.s.tmpfs.make(q.Node, q.Name, owner{q.UID, q.GID, unix.S_IFCHR}, q.Resent,
+			func(int) error { return nil })
+	}
+	if err == nil && replaced != 0 {
+		_, err = q.do(homeOf(replaced),
+			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2), Only: replaced})
 		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) { // the file or its node is gone already
 			return nil
 		}
@@ -250,6 +306,15 @@ func (q request) link() error {
 	if homeOf(node) != 0 && q.Node != fuse.Root {
 		return unix.EXDEV
 	}
+	if earlier, _, err := q.earlierOutcome(homeOf(node) != 0); err != nil {
+		return err
+	} else if earlier != nil {
+		a, err := q.stat(node)
+		if err == nil {
+			q.Entry(q.s.entry(a))
+		}
+		return err
+	}
 	existing, release, err := q.claim(q.Node, q.Name)
 	if err != nil {
 		return err
@@ -261,7 +326,8 @@ func (q request) link() error {
 	if err := q.checkNewName(node, q.Node, q.Name); err != nil {
 		return err
 	}
-	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name)})
+	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name),
+		Origin: q.origin})
 	if homeOf(node) != 0 {
 		q.s.names.Moved(q.Name)
 	}

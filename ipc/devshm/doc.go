@@ -14,7 +14,8 @@
 // and vice versa (guard.go).
 //
 // A FUSE node ID encodes the file that it refers to (ident.go), and PID 1 stores the FUSE connection and all open or
-// unlinked files (held.go). A restarted daemon can therefore continue serving.
+// unlinked files (held.go). A restarted daemon can therefore continue serving. The kernel then resends its unanswered
+// requests (repeat.go), and the home node recognizes the changes that it has already made (outcomes.go).
 //
 // # Goroutines and locks
 //
@@ -23,8 +24,8 @@
 // fanotify(7) events with up to maxGuarded helpers.
 //
 // file.solo is acquired first. Server.sharing and Server.appending are acquired before the lock of package dsm.
-// Server.sharing, lockTable.mu and Server.mu are acquired before held.mu. duplicates.surveying is acquired before
-// Server.mu. All others are leaf locks.
+// Server.sharing and Server.appending are acquired before outcomeTable.mu. That, lockTable.mu and Server.mu are
+// acquired before held.mu. duplicates.surveying is acquired before Server.mu. All others are leaf locks.
 //
 // # Limits
 //

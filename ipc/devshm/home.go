@@ -94,11 +94,16 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		return fail(s.raiseSize(ctx, r.GetNode(), r.GetSize()))
 	case op == fuse.Readdir:
 		return pageOf(s.listShared(), r), nil
+	case op == opOutcome:
+		return s.serveOutcome(r.GetOrigin()), nil
 	case op == opSettle:
 		return &Reply{}, s.settle(ctx, r.GetEpoch())
 	case (op == fuse.Rename || op == fuse.Link) && !plain(string(r.GetName2())):
 		return fail(unix.EINVAL)
 	case op == fuse.Unlink || op == fuse.Rename:
+		if earlier, err := s.tmpfs.outcomes.find(r.GetOrigin()); earlier != nil || err != nil {
+			return fail(err)
+		}
 		if !plain(string(r.GetName())) || s.tmpfs.shared(string(r.GetName())) == nil {
 			return fail(unix.ENOENT)
 		}
@@ -183,7 +188,6 @@ func (s *Server) openHere(_ context.Context, all *Files) (*Files, error) {
 // execute does a request of node from about a file of this node. See modify for blocking.
 func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking func()) *Reply {
 	reply, node := &Reply{}, r.GetNode()
-	name, name2 := string(r.GetName()), string(r.GetName2())
 	var err error
 	switch op := fuse.Op(r.GetOp()); op {
 	case fuse.Getattr:
@@ -211,18 +215,9 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 	case fuse.Ioctl:
 		reply.Data, err = s.serveFlags(r)
 	case fuse.Unlink:
-		s.pin(node, name)
-		err = s.tmpfs.with(node, func(dir int) error { return unix.Unlinkat(dir, name, int(r.GetFlags())) })
+		err = s.unlink(r)
 	case fuse.Rename, fuse.Link:
-		err = s.tmpfs.with(node, func(from int) error {
-			return s.tmpfs.with(r.GetNode2(), func(to int) error {
-				if op == fuse.Link {
-					return unix.Linkat(from, "", to, name2, unix.AT_EMPTY_PATH)
-				}
-				s.pin(r.GetNode2(), name2)
-				return unix.Renameat2(from, name, to, name2, uint(r.GetFlags()))
-			})
-		})
+		err = s.giveName(r)
 		if err == nil && op == fuse.Link {
 			reply.Attr, err = s.tmpfs.stat(node)
 		}
@@ -231,6 +226,38 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 	}
 	reply.Errno = uint32(sys.Errno(err))
 	return reply
+}
+
+// unlink executes an Unlink.
+func (s *Server) unlink(r *Request) error {
+	dir, name, self := r.GetNode(), string(r.GetName()), s.host.Self
+	if r.GetOnly() != 0 && foreign(self, r.GetOnly()) != foreign(self, s.tmpfs.nodeNamed(dir, name)) {
+		return unix.ENOENT
+	}
+	s.pin(dir, name)
+	return s.tmpfs.changeName(r.GetOrigin(), dir, name, 0, func() error {
+		return s.tmpfs.with(dir, func(fd int) error { return unix.Unlinkat(fd, name, int(r.GetFlags())) })
+	})
+}
+
+// giveName executes a Rename or a Link.
+func (s *Server) giveName(r *Request) error {
+	name, name2, file := string(r.GetName()), string(r.GetName2()), r.GetNode()
+	renames := fuse.Op(r.GetOp()) == fuse.Rename
+	if renames {
+		s.pin(r.GetNode2(), name2)
+		file = s.tmpfs.nodeNamed(r.GetNode(), name)
+	}
+	return s.tmpfs.changeName(r.GetOrigin(), r.GetNode2(), name2, file, func() error {
+		return s.tmpfs.with(r.GetNode(), func(from int) error {
+			return s.tmpfs.with(r.GetNode2(), func(to int) error {
+				if renames {
+					return unix.Renameat2(from, name, to, name2, uint(r.GetFlags()))
+				}
+				return unix.Linkat(from, "", to, name2, unix.AT_EMPTY_PATH)
+			})
+		})
+	})
 }
 
 // pin keeps a file that is about to lose its last name: without one it has no handle.

@@ -20,14 +20,16 @@ const rootTime = time.Second
 
 // handle answers a request of the kernel.
 func (s *Server) handle(ctx context.Context, r *fuse.Request) {
+	q, answered := request{s: s, Request: r}, func() {}
 	switch r.Op { // these have a different result if they are repeated
 	case fuse.Write, fuse.Create, fuse.Mknod, fuse.Mkdir, fuse.Symlink, fuse.Unlink, fuse.Rmdir, fuse.Rename,
 		fuse.Rename2, fuse.Link, fuse.Setxattr, fuse.Removexattr:
+		q.origin, answered = s.beginOrigin(r)
 		defer s.host.Sections.Enter(r.Detach)()
 	}
 	waiting, end := s.requestContext(ctx, r)
 	defer end()
-	q := request{s, rate.WithUser(waiting, r.UID), r}
+	q.ctx = rate.WithUser(waiting, r.UID)
 	if r.Op == fuse.Release {
 		q.releaseLocks()
 	}
@@ -41,6 +43,7 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	}
 	if ctx.Err() == nil { // else it is for the next role, if it has no answer
 		r.Error(sys.Errno(err))
+		answered()
 	}
 }
 
@@ -98,6 +101,7 @@ type request struct {
 	s   *Server
 	ctx context.Context
 	*fuse.Request
+	origin *Origin // nil unless it must take effect once
 }
 
 // do has a request done at a home; 0 is this node.
@@ -127,7 +131,7 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 		return nil, unix.EIO
 	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link,
 		op == fuse.Setxattr, op == fuse.Removexattr:
-		err = s.host.Once(ctx, home, methodDo, r, reply)
+		err = s.askOnce(ctx, home, r, reply)
 	case op == fuse.Write, op == fuse.Setattr, op == fuse.Fallocate: // a late repetition could undo later changes
 		err = s.host.OnceUnlessRestarted(ctx, home, methodDo, r, reply)
 	default:

@@ -55,6 +55,7 @@ type Server struct {
 	changed  chan string   // names that other nodes have changed
 	notifies chan struct{} // of capacity 1: resized has grown
 
+	origins     origins
 	duplicates  duplicates
 	remoteWaits rate.Quota
 
@@ -142,6 +143,7 @@ func (s *Server) open() (err error) {
 	s.held.conn, s.conn.Forgotten = s.conn, s.forget
 	if err = s.held.adopt(s.host.Keep, s.host.Log); err == nil {
 		s.restoreLocks()
+		s.restoreOutcomes()
 		s.openGuard()
 	}
 	return err
@@ -163,7 +165,7 @@ func (s *Server) make() error {
 	}
 	defer func() { _ = mount.Close() }()
 	if err = cmp.Or(s.probe(conn), announce(mount), createJournal(s.host.Keep, keptLocks),
-		createJournal(s.host.Keep, keptOwners)); err == nil {
+		createJournal(s.host.Keep, keptOwners), createJournal(s.host.Keep, keptOutcomes)); err == nil {
 		if err = s.host.Keep.Put(keptMount, mount); err == nil { // first: who finds the connection needs it
 			err = s.host.Keep.Put(keptConn, conn.File())
 		}
@@ -177,7 +179,7 @@ func (s *Server) make() error {
 
 // probe tries what needs root of the machine, Linux 6.9, and a tmpfs with extended attributes.
 func (s *Server) probe(conn *fuse.Conn) error {
-	file, _, err := s.tmpfs.create(fuse.Root, "", owner{mode: unix.S_IFREG})
+	file, _, err := s.tmpfs.create(nil, fuse.Root, "", owner{mode: unix.S_IFREG})
 	if err != nil {
 		return fmt.Errorf("create a file: %w", err)
 	}

@@ -33,6 +33,9 @@ func (s *Server) modify(ctx context.Context, from id.Node, r *Request, reply *Re
 	if err == nil {
 		err = s.content(ctx, r, reply)
 	}
+	if err == nil && reply.GetOutcome() != nil {
+		err = s.resumeAppend(ctx, r, reply)
+	}
 	if err == nil {
 		reply.Attr, err = s.tmpfs.stat(node)
 	}
@@ -132,8 +135,11 @@ func (q request) write(r *Request) (*Reply, error) {
 	case flags&unix.RWF_NOAPPEND != 0:
 		r.Flags = 0
 	}
-	if q.Resent && !q.s.host.HandedOver && r.GetFlags() != 0 { // the previous daemon may have appended the data
-		return nil, unix.EIO
+	if r.GetFlags() != 0 {
+		r.Origin = q.origin
+		if q.Resent && !q.s.host.HandedOver && !q.s.repeatable(q.ctx, homeOf(q.Node), r) {
+			return nil, unix.EIO // the previous daemon may have appended the data
+		}
 	}
 	reply, err := q.do(homeOf(q.Node), r)
 	if size := reply.GetAttr().GetSize(); err == nil && r.GetFlags() != 0 && size > r.GetOffset()+reply.GetCount() {
@@ -159,6 +165,9 @@ func (q request) writeAlone(r *Request) (*Reply, error) {
 	}
 	if !alone || q.Resent {
 		return nil, nil
+	}
+	if appends {
+		r.Origin = q.origin
 	}
 	reply, openElsewhere := &Reply{}, false
 	err := s.content(q.ctx, r, reply)

@@ -17,8 +17,9 @@ const mark = "trusted.ssi.shared"
 
 // tmpfs is the node's own /dev/shm.
 type tmpfs struct {
-	root int
-	held *held
+	root     int
+	held     *held
+	outcomes *outcomeTable
 }
 
 // with calls f with a descriptor of a file: one to read and write if it is a regular file that is held, else
@@ -177,16 +178,18 @@ func (o owner) give(dir, fd int) error {
 }
 
 // create makes a regular file, which has a name only when it is whole; "" is none.
-func (t *tmpfs) create(dir uint64, name string, o owner) (file *os.File, a *Attr, err error) {
-	err = t.with(dir, func(dir int) error {
-		fd, err := unix.Openat(dir, ".", unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0)
+func (t *tmpfs) create(from *Origin, dir uint64, name string, o owner) (file *os.File, a *Attr, err error) {
+	err = t.with(dir, func(parent int) error {
+		fd, err := unix.Openat(parent, ".", unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err
 		}
 		file = os.NewFile(uintptr(fd), "file of /dev/shm")
 		node, err := nodeOf(fd)
-		if err = cmp.Or(err, o.give(dir, fd), unix.Fsetxattr(fd, mark, nil, 0)); err == nil && name != "" {
-			err = unix.Linkat(fd, "", dir, name, unix.AT_EMPTY_PATH)
+		if err = cmp.Or(err, o.give(parent, fd), unix.Fsetxattr(fd, mark, nil, 0)); err == nil && name != "" {
+			err = t.changeName(from, dir, name, node, func() error {
+				return unix.Linkat(fd, "", parent, name, unix.AT_EMPTY_PATH)
+			})
 		}
 		if err == nil {
 			a, err = describe(fd, node)
@@ -200,15 +203,16 @@ func (t *tmpfs) create(dir uint64, name string, o owner) (file *os.File, a *Attr
 }
 
 // make makes any other file by f, which gives it no permissions.
-func (t *tmpfs) make(dir uint64, name string, o owner, f func(dir int) error) (made *Attr, err error) {
+func (t *tmpfs) make(dir uint64, name string, o owner, resent bool, f func(dir int) error) (made *Attr, err error) {
 	err = t.with(dir, func(parent int) error {
 		if err := f(parent); err != nil {
 			return err
 		}
 		return t.named(dir, name, func(fd int, a *Attr) error {
-			// A service may have put another file there meanwhile.
-			if kind := a.GetMode() & unix.S_IFMT; a.GetUid() != 0 || kind != o.mode&unix.S_IFMT ||
-				kind != unix.S_IFLNK && a.GetMode()&0o777 != 0 {
+			// A service may have put another file there meanwhile. The previous daemon may have set the owner.
+			kind := a.GetMode() & unix.S_IFMT
+			fresh := a.GetUid() == 0 && (kind == unix.S_IFLNK || a.GetMode()&0o777 == 0)
+			if kind != o.mode&unix.S_IFMT || !fresh && (!resent || a.GetUid() != o.uid) {
 				return unix.EEXIST
 			}
 			if err := o.give(parent, fd); err != nil {

@@ -24,7 +24,8 @@ func (q request) xattr() error {
 	if q.s.legacy && isACL(q.Name) { // this mount does not enforce them
 		return unix.EOPNOTSUPP
 	}
-	r := &Request{Op: uint32(q.Op), Node: q.Node, Name: []byte(q.Name), Data: q.Input, Flags: q.XattrIn().Flags}
+	r := &Request{Op: uint32(q.Op), Node: q.Node, Name: []byte(q.Name), Data: q.Input, Flags: q.XattrIn().Flags,
+		Origin: q.origin}
 	reply, err := q.do(homeOf(q.Node), r)
 	switch unsupported := errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EOPNOTSUPP); {
 	case unsupported && q.Op == fuse.Getxattr && isACL(q.Name):
@@ -63,9 +64,11 @@ func (s *Server) serveXattr(r *Request) (value []byte, err error) {
 	err = s.tmpfs.with(r.GetNode(), func(fd int) (err error) {
 		switch fuse.Op(r.GetOp()) {
 		case fuse.Setxattr:
-			return unix.Setxattr(pathOf(fd), name, r.GetData(), int(r.GetFlags()))
+			return s.tmpfs.changeXattr(r, func() error {
+				return unix.Setxattr(pathOf(fd), name, r.GetData(), int(r.GetFlags()))
+			})
 		case fuse.Removexattr:
-			return unix.Removexattr(pathOf(fd), name)
+			return s.tmpfs.changeXattr(r, func() error { return unix.Removexattr(pathOf(fd), name) })
 		case fuse.Getxattr:
 			value, err = getXattr(fd, name)
 		default:
