@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -24,9 +26,10 @@ const moveTime = 10 * time.Minute
 
 // lease is an object that is held for a move.
 type lease struct {
-	o     *Object
-	since time.Time
-	holds bool // it must not become native
+	o      *Object
+	since  time.Time
+	holds  bool    // it must not become native
+	joiner id.Node // see awaitJoin
 }
 
 // Recognize adds a kind of objects that need not be shared yet when a process moves that has one mapped. share returns
@@ -111,12 +114,19 @@ func (s *Service) holdMemory(ctx context.Context, p api.HeldMemory) (held api.He
 // lend makes a lease of a reference.
 func (s *Service) lend(o *Object, holds bool) api.HeldMemory {
 	token := rand.Uint64() // those of an earlier life mean nothing
-	if s.leases[token] = (lease{o, time.Now(), holds}); holds {
+	if s.leases[token] = (lease{o: o, since: time.Now(), holds: holds}); holds {
 		o.holdLocked()
 	}
 	o.leases++
 	kick(s.made)
 	return api.HeldMemory{Home: o.Key.Home, Name: o.Key.Name, Token: token, PID: os.Getpid(), FD: o.fd}
+}
+
+// awaitJoin keeps an object for a node that is about to repeat its Join, and may have the only process that uses it.
+func (o *Object) awaitJoin(n id.Node) {
+	const rejoinTime = time.Minute
+	o.refs++
+	o.s.leases[o.s.lend(o, false).Token] = lease{o: o, joiner: n, since: time.Now().Add(rejoinTime - moveTime)}
 }
 
 func (s *Service) endLease(token uint64) {
@@ -125,6 +135,9 @@ func (s *Service) endLease(token uint64) {
 		return
 	}
 	delete(s.leases, token)
+	if n := l.joiner; n != 0 && l.o.visits[n] == nil && !slices.Contains(l.o.joins, n) {
+		l.o.complain(l.o.journal.setStamp(nodeStampAt(n), stamp{}))
+	}
 	if l.o.leases--; l.holds {
 		l.o.holds--
 	}

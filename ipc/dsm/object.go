@@ -291,6 +291,7 @@ func (o *Object) admit(n id.Node) {
 		return
 	}
 	o.joins = append(o.joins, n)
+	o.complain(o.journal.setStamp(nodeStampAt(n), joining()))
 	o.begin()
 	o.send(n, coherence.Message{Kind: noted, N: o.size})
 }
@@ -322,6 +323,9 @@ func (o *Object) endRegistration(err error) {
 	}
 	o.registering, o.registered, o.unregistered, o.used = false, err == nil, err, time.Now()
 	for _, n := range o.joins {
+		if !o.registered || o.offers[n] == 0 { // otherwise beginVisit replaces the stamp
+			o.complain(o.journal.setStamp(nodeStampAt(n), stamp{}))
+		}
 		if o.registered {
 			o.admit(n)
 		} else {

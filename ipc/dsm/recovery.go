@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -142,6 +143,7 @@ func (s *Service) recover() (err error) {
 	if s.events, err = openEventLog(keeper.RunDir + "/dsm.event"); err != nil {
 		return err
 	}
+	s.attempts = loadAttempts()
 	left := heritage{}
 	err = s.h.Keep.Replace("shared memory", s.shelf, func(set []*os.File) { left.take(s, set) })
 	const storedEvents = "shared memory events"
@@ -255,7 +257,11 @@ func (o *Object) resume(marked []coherence.Page) {
 			"op", "dsm",
 			"object", o.Key.Name, "pages", len(lost))
 	}
-	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 || shrinking {
+	attempted := slices.ContainsFunc(o.s.attempts, func(a *attempt) bool { return a.Key == o.Key })
+	if attempted { // so that the repeated call is not passed to the kernel
+		o.used = time.Now()
+	}
+	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 || shrinking || attempted {
 		o.direct(lost)
 		o.doubt()
 	}

@@ -34,6 +34,9 @@ type Request struct {
 	Occupied           unix.Errno // if set, it stands for EEXIST
 }
 
+// size returns the length, rounded up to whole pages.
+func (r Request) size() uint64 { return (r.Length + pageSize - 1) &^ (pageSize - 1) }
+
 // Mmap ends a caught mmap(2) of a descriptor that has these flags of open(2), and stands for the object: at home it
 // must map that. See Pass and Map.
 func (o *Object) Mmap(ctx context.Context, c *gate.Call, openFlags int) {
@@ -101,34 +104,39 @@ func (o *Object) holdLocked() {
 //
 // A userfaultfd takes no shared mapping that can never be written to. Such a one is private instead, and shows the
 // pages of the file all the same.
-func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (uint64, error) {
+func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (at uint64, _ error) {
+	end := o.beginAttempt(p.PID, t, r)
+	defer func() { end(at) }()
 	uffd, err := newUserfault(p, t)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { _ = uffd.Close() }()
-	if r.FD < 0 {
+	lent := r.FD < 0
+	if lent {
 		if r.FD, err = o.lendFile(p, t, r.ReadOnly); err != nil {
 			return 0, err
 		}
-		defer func() { _, _ = t.Call("", unix.SYS_CLOSE, r.FD) }()
-	}
-	if err := p.Tidy(); err != nil { // its memory for arguments may be where the program wants this
-		return 0, err
 	}
 	if r.ReadOnly {
 		r.Flags = r.Flags&^unix.MAP_TYPE | unix.MAP_PRIVATE
 	}
-	at, err := call(t, unix.SYS_MMAP, r.At, r.Length, unix.PROT_NONE, r.Flags&^unix.MAP_POPULATE, r.FD, r.Offset)
+	if err = p.Tidy(); err == nil { // its memory for arguments may be where the program wants this
+		at, err = call(t, unix.SYS_MMAP, r.At, r.Length, unix.PROT_NONE, r.Flags&^unix.MAP_POPULATE, r.FD, r.Offset)
+	}
+	if lent {
+		_, _ = t.Call("", unix.SYS_CLOSE, r.FD)
+	}
 	if errors.Is(err, unix.EEXIST) && r.Occupied != 0 {
 		return 0, r.Occupied
 	} else if err != nil {
 		return 0, err
 	}
-	size := (r.Length + pageSize - 1) &^ (pageSize - 1)
+	size := r.size()
 	err = o.register(p.PID, uffd, window{at, at + size, r.Offset}, r.Flags&unix.MAP_TYPE == unix.MAP_PRIVATE)
 	if err == nil {
-		_, err = call(t, unix.SYS_MPROTECT, at, size, r.Prot&(unix.PROT_READ|unix.PROT_WRITE|unix.PROT_EXEC))
+		prot := uint64(r.Prot & (unix.PROT_READ | unix.PROT_WRITE | unix.PROT_EXEC))
+		err = t.Complete(at, unix.SYS_MPROTECT, [6]uint64{at, size, prot})
 	}
 	if err != nil {
 		_, _ = call(t, unix.SYS_MUNMAP, at, size)

@@ -19,6 +19,8 @@ import (
 //  2. It returns every writable page, and every page that the home has not acknowledged, and then sends returned.
 //  3. The home takes the pages of later grants from its journal, forgets the member's requests, and sends Joined.
 //
+// A node that was still waiting for Joined sends Join again.
+//
 // Another restart at any point starts this again. A page that neither side has is lost, never replaced by an old copy.
 
 // methodResyncs exists on the nodes that can do this: Empty → Empty.
@@ -34,9 +36,14 @@ func (s *Service) resync(n id.Node, why error) {
 		case o.Key.Home == n && o.stay.resumable:
 			o.suspend()
 			waits = true
+		case o.Key.Home == n && o.member == nil:
+			o.sendJoin()
 		case o.visits[n] != nil:
 			o.suspendVisit(n)
 			waits = true
+		case slices.Contains(o.joins, n):
+			o.awaitJoin(n)
+			o.part(n, why)
 		default:
 			o.part(n, why)
 		}

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
-	"math/rand/v2"
 	"os"
 	"strings"
 	"sync"
@@ -265,8 +263,7 @@ func (s *Service) open(key Key, f File) (*Object, error) {
 			return nil, fmt.Errorf("share %s: %w", key, err)
 		}
 		if !o.atHome() {
-			o.stay.token = 1 + rand.Uint64N(math.MaxInt64)
-			o.send(key.Home, coherence.Message{Kind: coherence.Join, N: o.stay.token})
+			o.sendJoin()
 		}
 	}
 	o.refs++
@@ -279,7 +276,7 @@ func (s *Service) sweep() {
 		s.mu.Lock()
 		idle := len(s.leases) == 0
 		for token, l := range s.leases {
-			if time.Since(l.since) > moveTime {
+			if time.Since(l.since) > moveTime || l.o.visits[l.joiner] != nil {
 				s.endLease(token)
 			}
 		}

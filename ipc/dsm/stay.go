@@ -3,6 +3,7 @@ package dsm
 import (
 	"encoding/binary"
 	"math"
+	"math/rand/v2"
 
 	"golang.org/x/sys/unix"
 
@@ -45,6 +46,16 @@ func (s *Service) receiveAsMember(o *Object, from id.Node, name string, m cohere
 	}
 }
 
+// joining returns the stamp of a node that waits for Joined. It may already run a process that has migrated there.
+func joining() stamp { return stamp{grants: 1} }
+
+// sendJoin asks the home for a new visit.
+func (o *Object) sendJoin() {
+	o.complain(o.journal.setStamp(nodeStampAt(o.Key.Home), joining()))
+	o.stay.stamp = stamp{token: 1 + rand.Uint64N(math.MaxInt64)}
+	o.send(o.Key.Home, coherence.Message{Kind: coherence.Join, N: o.stay.token})
+}
+
 func (o *Object) newMember() {
 	o.member = coherence.NewMember(o.Key.Home, memory{o})
 	o.party, o.evicting = o.member, nil
@@ -52,6 +63,9 @@ func (o *Object) newMember() {
 
 func (o *Object) joined(m coherence.Message) {
 	o.stay.suspended, o.stay.resumable = false, m.Access == resumable && o.saveStay() == nil
+	if !o.stay.resumable {
+		o.complain(o.journal.setStamp(nodeStampAt(o.Key.Home), stamp{}))
+	}
 	o.newMember()
 	memory{o}.Truncate(m.N)
 	for p := range o.waiting { // a waiter that needs more asks again
@@ -98,7 +112,7 @@ func (o *Object) sendFromMember(m coherence.Message) {
 	}
 }
 
-// recoverStay reads the visit of the previous iod, and reports whether there is one.
+// recoverStay reads the visit of the previous iod, and reports whether there is one, or one was requested.
 func (o *Object) recoverStay(marked []coherence.Page) bool {
 	if o.marks != nil {
 		o.stay.stamp = o.journal.stamp(nodeStampAt(o.Key.Home))
@@ -107,7 +121,7 @@ func (o *Object) recoverStay(marked []coherence.Page) bool {
 		o.size = o.length()
 		o.keepOwned(marked)
 	}
-	return o.stay.resumable
+	return o.stay.resumable || o.stay.stamp == joining()
 }
 
 // keepOwned suspends the member, and drops all pages except those of which it has the only copy.

@@ -32,6 +32,7 @@ type stops struct {
 	passed   map[int]passed        // by thread: its last call that was let go on
 	spoilt   map[int]passed        // by thread: a call that it makes again, and is to fail
 	weeded   time.Time
+	attempts []*attempt // left by earlier daemons
 }
 
 type passed struct {
@@ -140,7 +141,7 @@ func awaitTurn(ctx context.Context, pid int, wanted func() bool) (leave func(), 
 // returns: a value, or an errno that is not wrapped. Any other error is logged, and is ENOMEM for the program. Instead
 // reports whether f has succeeded.
 //
-// Until f has returned the thread is about to make its call again: so it does if the role is killed.
+// If iod is killed before f has returned or called Thread.Complete, the thread repeats its call.
 func (s *Service) Instead(ctx context.Context, c *gate.Call,
 	f func(*inject.Process, *inject.Thread) (uint64, error)) (done bool) {
 	who := statusOf(c.TID, "Tgid", "Uid")

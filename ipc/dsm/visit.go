@@ -145,6 +145,8 @@ func (o *Object) recoverVisits(away []coherence.Page) (lost []coherence.Page) {
 		if token := o.journal.stamp(nodeStampAt(n)).token; token != 0 {
 			v := newVisit(token)
 			v.suspended, o.visits[n], byToken[token] = true, v, v
+		} else if o.journal.stamp(nodeStampAt(n)) == joining() {
+			o.awaitJoin(n)
 		}
 	}
 	for _, p := range away {

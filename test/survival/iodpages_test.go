@@ -2,6 +2,7 @@ package survival_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
@@ -60,4 +61,49 @@ at = call("shmat", call("shmget", 0, 4096, 0o600), 0, 0)
 marker = f"/run/ssi/shmdt.{os.getpid()}-{at:x}"
 open(marker, "w").close(), iod("KILL", 1)
 print(call("shmdt", at), "/SYSV" in open("/proc/self/maps").read(), os.path.exists(marker))`), `^0 False False\n$`)
+}
+
+// TestIODAttach checks that a shmat(2) in progress makes exactly one mapping if iod is killed.
+func TestIODAttach(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	segment := c.Script(2, "ipcmk -M 12K | tr -dc 0-9")
+	jobs := map[string]string{"anywhere": "0", "fixed": "1 << 40", "low": "1 << 32"}
+	for name, address := range jobs {
+		c.StartJob(1, name, ipcScript(`libc.shmat.restype = ctypes.c_long
+call("shmat", `+segment+`, 0, 0)
+def mappings(): return [line for line in open("/proc/self/maps") if line.split()[1][3] == "s"]
+before = mappings()
+def step(n):
+    at = call("shmat", `+segment+`, `+address+`, 0)
+    assert isinstance(at, int), at
+    ctypes.memset(at, 1, 1), call("munmap", at, 12 << 10)
+    assert mappings() == before, mappings()`+repeatStep)+" "+name+" || echo failed")
+	}
+	nodes := []id.Node{1}
+	killUnderLoad(c, nodes, slices.Collect(maps.Keys(jobs)), slices.Repeat(nodes, harness.Rounds(4, 16))...)
+}
+
+// TestIODMigration kills iod when a process has migrated with a segment that its new node has not joined yet. A child
+// in vfork(2) delays the join, because its parent cannot be stopped.
+func TestIODMigration(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	for _, node := range []string{"1", "2"} {
+		c.Expect(nil, ipcScript(signalIOD+`libc.shmat.restype = ctypes.c_long
+def attach():
+    global at
+    at = call("shmat", segment, 0, 0)
+def spawn(): os.posix_spawn("/bin/true", ["true"], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 9, "/run/gate", 0, 0)])
+def read():
+    signal.pthread_sigmask(signal.SIG_BLOCK, [10]), attach(), ctypes.memset(at, 7, 1), signal.sigwait([10])
+    return ctypes.string_at(at, 1)[0]
+segment = call("shmget", 0, 4096, 0o600)
+os.mkfifo("/run/gate")
+reader, slow = Child(read), Child(lambda: (attach(), spawn()))
+in_call(slow.pid, 56, 435), in_call(reader.pid, 128), call("shmctl", segment, 0, 0)
+subprocess.run(["migrate", "2", str(reader.pid)], check=True, stdout=subprocess.DEVNULL)
+iod("KILL", `+node+`), open("/run/gate", "w").close(), os.unlink("/run/gate")
+os.kill(reader.pid, 10), print(reader.result())`), `^7\n$`)
+	}
 }
