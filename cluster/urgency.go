@@ -66,7 +66,7 @@ func (u *urgency) run(ctx context.Context) {
 			u.log.Info("the lease is renewed late: raising the node daemon's CPU priority until it is renewed",
 				"op", "urgency")
 		case was && !late:
-			u.log.Info("the lease is renewed", "op", "urgency")
+			u.log.Info("the node daemon's CPU priority is normal again", "op", "urgency", "lease", u.until.Load() != 0)
 		}
 		was, before = late, was
 		_, _ = unix.Poll(fds, int(again.Milliseconds()))
