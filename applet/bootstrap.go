@@ -80,7 +80,7 @@ moves its files, including the keys, to aside.TIME in the state directory.`,
 	f.StringVar(&opts.Name, "name", "ssi", "`NAME` of the cluster")
 	f.Uint16Var(&node, "node", 1, "node `NUMBER` of this machine")
 	f.StringVar(&opts.Addr, "addr", "",
-		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
+		"`HOST[:PORT]` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&opts.Profile, "profile", "", "timing profile: fast, lan or wan (default: from ssi.toml, or lan)")
 	f.IntVar(&opts.Tokens, "tokens", 0, "also issue this many one-time tokens")
 	f.StringVar(&out, "tokens-out", "", "write the tokens to `FILE`, one per line, readable by root only")
@@ -212,7 +212,7 @@ func joinCommand(env *Env, witness bool) *cobra.Command {
 	f.StringVar(&file, "token-file", "", "read the token from `FILE`; - is stdin")
 	f.StringVar(&opts.Name, "name", "", "`NAME` of this machine (default: from ssi.toml, or the host name)")
 	f.StringVar(&opts.Addr, "addr", "",
-		"`HOST:PORT` where other nodes reach this one (default: the address that reaches the cluster, port 1985)")
+		"`HOST[:PORT]` where other nodes reach this one (default: the address that reaches the cluster, port 1985)")
 	f.BoolVar(&opts.Force, "force", false,
 		"forget the cluster this machine belongs to; its files move to aside.TIME in the state directory")
 	f.Bool("json", false, "print the result as JSON")
@@ -238,7 +238,11 @@ func readToken(env *Env, file string) (config.Join, error) {
 	if err != nil {
 		return config.Join{}, fmt.Errorf("read the token from stdin: %w", err)
 	}
-	return config.ParseJoin("stdin", string(b))
+	text, err := config.Text("stdin", b)
+	if err != nil {
+		return config.Join{}, err
+	}
+	return config.ParseJoin("stdin", text)
 }
 
 func newRejoin(env *Env) *cobra.Command {

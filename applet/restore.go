@@ -56,7 +56,7 @@ with cluster init.`,
 	f.BoolVar(&registry, "registry", false, "restore the registry alone, onto this machine")
 	f.BoolVar(&o.Force, "force", false, "forget the cluster this machine belongs to")
 	f.StringVar(&o.Addr, "addr", "",
-		"`HOST:PORT` where other nodes reach the new one (default: as before; with --registry as for cluster init)")
+		"`HOST[:PORT]` where other nodes reach the new one (default: as before; with --registry as for cluster init)")
 	f.Uint16Var((*uint16)(&o.Node), "node", 0, "node `NUMBER` (default: the number of the old first node)")
 	f.Bool("json", false, "print the result as JSON")
 	progressFlag(cmd)

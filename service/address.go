@@ -1,21 +1,23 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"os"
 
+	"ssi/internal/config"
 	"ssi/internal/netconf"
 )
 
-// parseAddress reads an address with the length of its network's prefix.
+// parseAddress reads an address. Without a prefix length it is a single IP, in whichever network contains it.
 func parseAddress(text string) (netip.Prefix, error) {
-	p, err := netip.ParsePrefix(text)
-	if err != nil || !p.Addr().Is4() || !p.Addr().IsGlobalUnicast() {
+	a, err := config.ParseAddress(text)
+	if err != nil || !a.IP.Is4() || !a.IP.IsGlobalUnicast() || a.Port != 0 {
 		return netip.Prefix{},
-			fmt.Errorf("Address=%s: must be an IPv4 address with a prefix length, such as 10.0.0.50/24", text)
+			fmt.Errorf("Address=%s: must be an IPv4 address, such as 10.0.0.50 or 10.0.0.50/24", text)
 	}
-	return p, nil
+	return cmp.Or(a.Prefix, netip.PrefixFrom(a.IP, a.IP.BitLen())), nil
 }
 
 // addressOf is the address that a service has got on this node; "" if none.

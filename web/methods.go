@@ -29,7 +29,10 @@ func (s *Service) tell(ctx context.Context, _ struct{}) (api.WebStatus, error) {
 }
 
 func (s *Service) turn(ctx context.Context, p api.WebSwitchParams) (api.WebStatus, error) {
-	if key, err := (config.Web{Listen: p.Listen, Names: p.Names}).Check(); err != nil {
+	settings := config.Web{Listen: p.Listen, Names: p.Names}
+	settings.Normalize()
+	p.Listen, p.Names = settings.Listen, settings.Names
+	if key, err := settings.Check(); err != nil {
 		return api.WebStatus{}, errno.New(errno.Invalid, "", 0, "%s: %w", key, err)
 	}
 	if _, err := s.Cluster.Registry().Put(ctx, true, api.KeyWeb, encode(p), 0); err != nil {

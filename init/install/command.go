@@ -136,7 +136,7 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 	f.BoolVar(&hooks, "hooks", false, "write only the files for PAM, login shells, apt and /etc/init.d")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
 	f.StringVar(&founding.Addr, "addr", "",
-		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
+		"`HOST[:PORT]` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the running binary")
 	for _, other := range []string{"dry-run", "default", "share", "cfs", "nfs", "storage"} {

@@ -37,8 +37,8 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	root, _, note := sharedRoot(o)
 	if text = o.Config; root != "" {
 		text = []byte(strings.NewReplacer(
-			"\nroot = \"local\"\n", fmt.Sprintf("\nroot = %q\n", root), "\nservices = false\n",
-			"\nservices = true\n").Replace(string(text)) + o.Storage.toml())
+			"\n#root = \"local\"\n", fmt.Sprintf("\nroot = %q\n", root), "\n#machine.services = false\n",
+			"\nmachine.services = true\n").Replace(string(text)) + o.Storage.toml())
 	}
 	there, err := d.look(configFile)
 	if err != nil {
@@ -47,7 +47,9 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	exists := there.kind == kindFile && !unedited(there.content, o)
 	whole := string(text)
 	if exists {
-		whole = string(there.content)
+		if whole, err = config.Text(configFile, there.content); err != nil {
+			return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
+		}
 	}
 	if c, err = config.Parse(configFile, whole); err != nil {
 		return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
@@ -105,9 +107,6 @@ func indent(lines string) string {
 
 // addrOf is the address in HOST or HOST:PORT; invalid if it is a name, or nothing.
 func addrOf(addr string) netip.Addr {
-	if ip, err := netip.ParseAddr(strings.Trim(addr, "[]")); err == nil {
-		return ip
-	}
-	p, _ := netip.ParseAddrPort(addr) // invalid otherwise
-	return p.Addr()
+	a, _ := config.ParseAddress(addr)
+	return a.IP
 }

@@ -21,8 +21,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -37,6 +35,8 @@ import (
 const (
 	// Path is where the configuration of a node is.
 	Path = "/etc/ssi/ssi.toml"
+	// GoodPath is a copy of the last file with which the node served.
+	GoodPath = "/etc/ssi/.ssi.toml.good"
 	// Port is the TCP port of ssi.
 	Port = 1985
 	// LogJSON is the value of log_format for lines of JSON.
@@ -45,7 +45,9 @@ const (
 	// MaxFile is the size limit of the file in bytes.
 	MaxFile = 1 << 20
 	// MaxClasses is how many classes a node may belong to.
-	MaxClasses = 32
+	MaxClasses = 16
+	// MaxClass is the size limit of a class name in bytes. The membership has the same two limits.
+	MaxClass = 32
 	// MaxLocalFiles is how many paths local_files may have.
 	MaxLocalFiles = 64
 	// MaxName is how many bytes the name of a node or a class may have: as a
@@ -126,18 +128,20 @@ func (e *Error) Error() string {
 
 // Load reads the file; a missing one gives the defaults.
 func Load(path string) (Config, error) {
-	b, err := readFile(path, MaxFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		return Default(), nil
-	}
-	if err != nil {
-		return Config{}, err
-	}
-	text, err := Text(path, b)
-	if err != nil {
+	text, err := ReadText(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return Config{}, err
 	}
 	return Parse(path, text)
+}
+
+// ReadText reads a configuration file and decodes it with Text.
+func ReadText(path string) (string, error) {
+	b, err := readFile(path, MaxFile)
+	if err != nil {
+		return "", err
+	}
+	return Text(path, b)
 }
 
 // readFile reads a file of at most limit bytes.
@@ -171,11 +175,16 @@ func Parse(file, text string) (Config, error) {
 	if _, err := toml.Decode(text, &c); err != nil {
 		return Config{}, &Error{File: file, Text: strings.ReplaceAll(err.Error(), "\n", " ")}
 	}
-	c.plainMACs()
+	c.normalize()
 	if path, err := c.check(); err != nil {
-		return Config{}, first(file, text, []mistake{{path, fmt.Sprintf("%s: %v", plain(path), err)}})
+		return Config{}, ErrorAt(file, text, path, err)
 	}
 	return c, nil
+}
+
+// ErrorAt returns err with the position in text of a setting, such as "web.cert".
+func ErrorAt(file, text, path string, err error) *Error {
+	return first(file, text, []mistake{{path, fmt.Sprintf("%s: %v", plain(path), err)}})
 }
 
 // first is the mistake that stands first in the text.
@@ -196,7 +205,7 @@ func first(file, text string, wrong []mistake) *Error {
 func (c Config) check() (path string, err error) {
 	path, err = firstWrong(
 		setting{"profile", CheckProfile(c.Profile)},
-		setting{"name", optional(c.Name, CheckName)},
+		setting{"name", optional(c.Name, CheckNodeName)},
 		setting{"addr", optional(c.Addr, CheckAddr)},
 		setting{"listen", checkListen(c.Listen)},
 		setting{"classes", checkClasses(c.Classes)},
@@ -256,7 +265,7 @@ func oneOf(kind, word string, all ...string) error {
 	return nil
 }
 
-// CheckName refuses what cannot be the name of a node.
+// CheckName accepts one lower-case label of a host name.
 func CheckName(name string) error {
 	if !regexp.MustCompile(`^[a-z0-9]([a-z0-9-]*[a-z0-9])?$`).MatchString(name) || len(name) > MaxName {
 		return fmt.Errorf("%q: a name must be at most %d characters from a-z, 0-9 and -, "+
@@ -283,6 +292,9 @@ func CheckNodeName(name string) error {
 	return checkAddressable(name)
 }
 
+// NameLabel returns a node name without capitals and dots, as release e6d5524d requires for network boot.
+func NameLabel(name string) string { return strings.ReplaceAll(strings.ToLower(name), ".", "-") }
+
 func checkClasses(classes []string) error {
 	if len(classes) > MaxClasses {
 		return fmt.Errorf("%d classes; at most %d are allowed", len(classes), MaxClasses)
@@ -290,6 +302,9 @@ func checkClasses(classes []string) error {
 	for _, class := range classes {
 		if err := CheckName(class); err != nil {
 			return err
+		}
+		if len(class) > MaxClass {
+			return fmt.Errorf("%q is longer than %d characters", class, MaxClass)
 		}
 	}
 	return nil
@@ -325,48 +340,4 @@ func checkLocalFiles(paths []string) error {
 		}
 	}
 	return nil
-}
-
-// CheckAddr refuses what other nodes cannot connect to: HOST:PORT with a host.
-func CheckAddr(addr string) error {
-	host, err := hostOf(addr)
-	if err != nil {
-		return err
-	}
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
-		return fmt.Errorf("%q names no host that other nodes could reach", addr)
-	}
-	return nil
-}
-
-// checkListen refuses what cannot be listened on: [IP]:PORT.
-func checkListen(addr string) error {
-	host, err := hostOf(addr)
-	if err != nil {
-		return err
-	}
-	if _, err := netip.ParseAddr(host); host != "" && err != nil {
-		return fmt.Errorf("%q: %q is not an IP address; omit it to listen on all addresses", addr, host)
-	}
-	return nil
-}
-
-func hostOf(addr string) (string, error) {
-	host, p, err := net.SplitHostPort(addr)
-	if err != nil {
-		return "", fmt.Errorf("%q is not HOST:PORT, such as 10.0.0.1:%d", addr, Port)
-	}
-	n, err := strconv.ParseUint(p, 10, 16)
-	if err != nil || n == 0 {
-		return "", fmt.Errorf("%q: the port must be a number from 1 to 65535", addr)
-	}
-	return host, nil
-}
-
-// CompleteAddr adds the port of ssi to an address without one.
-func CompleteAddr(addr string) (string, error) {
-	if _, _, err := net.SplitHostPort(addr); err != nil {
-		addr = net.JoinHostPort(strings.Trim(addr, "[]"), strconv.Itoa(Port))
-	}
-	return addr, CheckAddr(addr)
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,6 +31,7 @@ func TestMissingFileIsDefault(t *testing.T) {
 func TestExample(t *testing.T) {
 	b, err := os.ReadFile("../../docs/ssi.toml")
 	testkit.Must(t, err)
+	b = regexp.MustCompile(`(?m)^#([a-z])`).ReplaceAll(b, []byte("$1"))
 	got, err := Parse("docs/ssi.toml", string(b))
 	testkit.Must(t, err)
 	want := Default()
@@ -105,14 +107,13 @@ func TestMistakes(t *testing.T) {
 		{"capable = 1", "f:1:", "capable"},
 		{"profile = ", "f:1:", "expected value"},
 		{"profile = \"lan\"\nprofile = \"wan\"", "f:2:", "already been defined"},
-		{"listen = \"1985\"", "f:1:1: ", `"1985" is not HOST:PORT`},
 		{"listen = \"node1:1985\"", "f:1:1: ", `"node1" is not an IP address`},
 		{"listen = \":70000\"", "f:1:1: ", "the port must be a number from 1 to 65535"},
 		{"addr = \":1985\"", "f:1:1: ", "names no host"},
 		{"addr = \"0.0.0.0:1985\"", "f:1:1: ", "names no host"},
 		{"name = \"12\"", "f:1:1: ", "it has a special meaning for onnode"},
 		{"name = \"best\"", "f:1:1: ", "it has a special meaning for onnode"},
-		{"name = \"Node 1\"", "f:1:1: ", "a name must be at most 63 characters from a-z"},
+		{"name = \"Node 1\"", "f:1:1: ", "letters, digits, - and . are allowed"},
 		{"classes = [\"a\", \"b_c\"]", "f:1:1: ", `"b_c": a name must be`},
 		{"log_level = \"loud\"", "f:1:1: ", "the levels are: debug, info, warn, error"},
 		{"state_dir = \"var/lib\"", "f:1:1: ", "an absolute path"},

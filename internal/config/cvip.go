@@ -58,7 +58,7 @@ func (v CVIP) checkAddresses() error {
 func checkVirtual(text string) error {
 	a, err := netip.ParseAddr(text)
 	if err != nil || !a.Is4() {
-		return fmt.Errorf("%q: must be an IPv4 address without a prefix length, such as 10.0.0.50", text)
+		return fmt.Errorf("%q: must be an IPv4 address of a host, such as 10.0.0.50", text)
 	}
 	return checkHost(a)
 }

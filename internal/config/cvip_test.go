@@ -11,7 +11,7 @@ func TestCVIP(t *testing.T) {
 		one + `directors = ["1", "node2.example.org", "web"]`:        "",
 		one + "forwarding = \"masquerade\"\ngateway = \"10.1.0.1\"":  "",
 		`address = "10.0.0.50"`:                                      "f:2:1: cvip.address",
-		`address = ["10.0.0.50/24"]`:                                 "f:2:1: cvip.address: \"10.0.0.50/24\": must be an IPv4 address",
+		`address = ["10.0.0.50:80"]`:                                 "f:2:1: cvip.address: \"10.0.0.50:80\": must be an IPv4 address",
 		`address = ["fd00::50"]`:                                     "must be an IPv4 address",
 		`address = ["127.0.0.1"]`:                                    "not a usable host address",
 		`address = ["224.0.0.1"]`:                                    "not a usable host address",

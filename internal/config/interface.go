@@ -307,7 +307,7 @@ func (n Interface) checkRoutes() error {
 		if slices.ContainsFunc(n.Routes[:i], func(o Route) bool { return o.To == r.To }) {
 			return fmt.Errorf("there are two routes to %s", r.To)
 		}
-		if n.Gateway != "" && to.Bits() == 0 && to.Addr().Is4() == netip.MustParseAddr(n.Gateway).Is4() {
+		if g, err := netip.ParseAddr(n.Gateway); err == nil && to.Bits() == 0 && to.Addr().Is4() == g.Is4() {
 			return fmt.Errorf("gateway sets the route to %s already", r.To)
 		}
 		if r.Via == "" {

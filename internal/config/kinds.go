@@ -81,10 +81,27 @@ func tableKinds(typ reflect.Type, table map[string]any, path string) []mistake {
 				text = fmt.Sprintf("there is no setting %q in %s; its settings are: %s", name, plain(path),
 					strings.Join(names, ", "))
 			}
-			all = append(all, mistake{join(path, visible(name)), text})
+			all = append(all, mistake{join(path, visible(name)), text + misplaced(name)})
 		}
 	}
 	return all
+}
+
+// misplaced returns a hint for a setting that exists in another table.
+func misplaced(name string) string {
+	top := reflect.TypeFor[Config]()
+	if _, ok := fieldOf(top, name); ok {
+		return fmt.Sprintf("; %s must come before the first [table]", name)
+	}
+	for table := range top.Fields() {
+		if table.Type.Kind() != reflect.Struct {
+			continue
+		}
+		if _, ok := fieldOf(table.Type, name); ok {
+			return fmt.Sprintf("; %s belongs in [%s]", name, table.Tag.Get("toml"))
+		}
+	}
+	return ""
 }
 
 func fieldOf(typ reflect.Type, name string) (reflect.StructField, bool) {

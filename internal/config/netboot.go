@@ -3,12 +3,10 @@ package config
 import (
 	"encoding/binary"
 	"fmt"
-	"net"
 	"net/netip"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -114,8 +112,8 @@ func address(n uint32) netip.Addr {
 // parseRange reads FIRST-LAST.
 func parseRange(s string) (first, last netip.Addr, err error) {
 	from, to, _ := strings.Cut(s, "-")
-	first, err1 := netip.ParseAddr(strings.TrimSpace(from))
-	last, err2 := netip.ParseAddr(strings.TrimSpace(to))
+	first, err1 := ParseIP(from)
+	last, err2 := ParseIP(to)
 	switch {
 	case err1 != nil || err2 != nil || !first.Is4() || !last.Is4():
 		return first, last, fmt.Errorf("%q is not a range such as 10.0.0.100-10.0.0.200", s)
@@ -247,31 +245,9 @@ func (t Time) check() (key string, err error) {
 		if slices.Contains(t.Servers[:i], s) {
 			return "servers", fmt.Errorf("%q is listed twice", s)
 		}
-		if err := checkServer(s); err != nil {
+		if err := CheckAddr(s); err != nil {
 			return "servers", err
 		}
 	}
 	return "", nil
-}
-
-// checkServer takes a host or HOST:PORT.
-func checkServer(s string) error {
-	if CheckDomain(s) == nil {
-		return nil
-	}
-	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
-		if a.IsUnspecified() || a.IsMulticast() {
-			return fmt.Errorf("%q is not a server address", s)
-		}
-		return nil
-	}
-	host, port, err := net.SplitHostPort(s)
-	n, portErr := strconv.ParseUint(port, 10, 16)
-	if err != nil || portErr != nil || n == 0 || host == "" {
-		return fmt.Errorf("%q is not a host, such as ntp.example.org, 10.0.0.1 or 10.0.0.1:123", s)
-	}
-	if _, err := netip.ParseAddr(host); err == nil {
-		return nil
-	}
-	return CheckDomain(host)
 }

@@ -15,6 +15,9 @@ const (
 	// machine booted from.
 	BootIface = "boot"
 
+	// ParamFullName is the kernel parameter with a node name whose NameLabel is in ssi.name.
+	ParamFullName = "ssi.fullname"
+
 	maxParams = 512 // words of a command line; the kernel takes 2,048 bytes
 )
 
@@ -50,10 +53,10 @@ func FromParams(words []string) (Config, error) {
 		return Config{}, &Error{File: "kernel command line", Text: key + ": " + err.Error()}
 	}
 	c := Default()
-	boot := ""
+	boot, fullName := "", ""
 	var nets []string
 	texts := map[string]*string{"ssi.name": &c.Name, "ssi.addr": &c.Addr, "ssi.listen": &c.Listen,
-		"ssi.log_level": &c.LogLevel, "ssi.log_format": &c.LogFormat, "ssi.rack": &c.Rack}
+		"ssi.log_level": &c.LogLevel, "ssi.log_format": &c.LogFormat, "ssi.rack": &c.Rack, ParamFullName: &fullName}
 	lists := map[string]*[]string{"ssi.classes": &c.Classes, "ssi.interconnect": &c.Interconnect,
 		"ssi.time": &c.Time.Servers}
 	flags := map[string]*bool{"ssi.capable": &c.Capable, "ssi.services": &c.Machine.Services}
@@ -88,6 +91,10 @@ func FromParams(words []string) (Config, error) {
 	if len(nets) == 0 {
 		c.Interfaces = []Interface{bootInterface(boot, len(c.Interconnect) == 0)}
 	}
+	if NameLabel(fullName) == c.Name {
+		c.Name = fullName
+	}
+	c.normalize()
 	if path, err := c.check(); err != nil {
 		return fail(paramOf(path), err)
 	}

@@ -9,7 +9,10 @@ import (
 // WebListen is where the web view listens unless somebody says otherwise.
 const WebListen = ":1986"
 
-const maxWebNames = 32
+const (
+	webPort     = 1986
+	maxWebNames = 32
+)
 
 // Web is the table [web].
 type Web struct {
@@ -17,6 +20,14 @@ type Web struct {
 	Names  []string `toml:"names"`  // more host names and addresses for the certificate
 	Cert   string   `toml:"cert"`   // file with a chain of another authority, in PEM
 	Key    string   `toml:"key"`    // of that
+}
+
+// Normalize rewrites valid addresses in the form that package net, and older versions of ssi, parse.
+func (w *Web) Normalize() {
+	if addr, err := listenAddr(w.Listen, webPort); err == nil {
+		w.Listen = addr
+	}
+	plainIPs(w.Names)
 }
 
 // Check returns the first setting that is wrong.

@@ -12,7 +12,6 @@ func TestWebAndLogSettings(t *testing.T) {
 
 		"log_format = 'xml'":            `f:1:1: log_format: "xml" is not a valid format`,
 		"rack = 'a b'":                  "f:1:1: rack: ",
-		"[web]\nlisten = '443'":         `f:2:1: web.listen: "443" is not HOST:PORT`,
 		"[web]\nnames = ['https://a']":  `f:2:1: web.names: "https://a" is not a host name`,
 		"[web]\ncert = '/a'":            "f:2:1: web.cert: requires `key`",
 		"[web]\ncert = '/a'\nkey = 'b'": `f:3:1: web.key: "b": an absolute path`,

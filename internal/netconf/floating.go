@@ -47,7 +47,7 @@ func TakeFloating(ctx context.Context, p netip.Prefix) error {
 			switch own := prefixOf(a.IPNet); {
 			case own.Addr() == p.Addr():
 				return nil
-			case own.Masked() == p.Masked():
+			case own.Masked() == p.Masked(), p.IsSingleIP() && own.Contains(p.Addr()):
 				return takeFloating(ctx, l, p.Addr())
 			}
 		}

@@ -36,9 +36,9 @@ func BootAddress(cfg config.Config, name string) (string, netip.Prefix, error) {
 func OwnAddr(told string, cfg config.Config) (string, error) {
 	switch {
 	case told != "":
-		return config.CompleteAddr(told)
+		return cfg.CompleteOwnAddr(told)
 	case cfg.Addr != "":
-		return config.CompleteAddr(cfg.Addr)
+		return cfg.CompleteOwnAddr(cfg.Addr)
 	}
 	_, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {

@@ -123,7 +123,7 @@ func (s Source) text(ctx context.Context, at url.URL, file string) (string, erro
 		return "", fmt.Errorf("%s: %w", file, err)
 	}
 	text, err := config.Text(file, b)
-	return strings.TrimSpace(strings.ReplaceAll(text, "\r\n", "\n")), err
+	return strings.TrimSpace(text), err
 }
 
 func (s Source) checkSignature(ctx context.Context, at url.URL, b []byte) error {

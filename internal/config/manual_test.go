@@ -1,0 +1,77 @@
+package config
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"ssi/internal/testkit"
+)
+
+func readText(t *testing.T, path string) string {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	testkit.Must(t, err)
+	return string(b)
+}
+
+// Every TOML snippet of the manual keeps its meaning when it is appended to the shipped file.
+func TestManualSnippets(t *testing.T) {
+	shipped := readText(t, "../../docs/ssi.toml")
+	pages, err := filepath.Glob("../../docs/*.md")
+	testkit.Must(t, err)
+	found := 0
+	for _, page := range append(pages, "../../README.md") {
+		for _, m := range regexp.MustCompile("(?s)```toml\n(.*?)```").FindAllStringSubmatch(readText(t, page), -1) {
+			found++
+			snippet := m[1]
+			if strings.Contains(snippet, `in the ssi.toml that has root = "cfs"`) {
+				snippet = "root = \"cfs\"\n" + snippet
+			}
+			alone, _ := Parse(page, snippet)
+			added, err := Parse("ssi.toml", shipped+snippet)
+			if err != nil || !cmp.Equal(alone, added) || cmp.Equal(added, Default()) {
+				t.Errorf("%s: error %v, or no effect:\n%s", page, err, snippet)
+			}
+		}
+	}
+	if found < 10 {
+		t.Errorf("found only %d snippets", found)
+	}
+}
+
+func TestLineEnds(t *testing.T) {
+	for _, end := range []string{"\n", "\r\n", "\r"} {
+		load := func(lines ...string) (Config, error) {
+			return Load(testkit.WriteFile(t, t.TempDir()+"/f", "\ufeff"+strings.Join(lines, end), 0o644))
+		}
+		if c, err := load("# comment", `rack = "r1"`); err != nil || c.Rack != "r1" {
+			t.Errorf("%q: rack %q, %v", end, c.Rack, err)
+		}
+		for _, bad := range []string{"max_voters = 2", "# \xe4"} {
+			if _, err := load("# comment", "", bad); err == nil || !strings.Contains(err.Error(), "/f:3:1: ") {
+				t.Errorf("%q: %q: %v", end, bad, err)
+			}
+		}
+	}
+}
+
+func TestEditingMistakes(t *testing.T) {
+	for text, want := range map[string]string{
+		"[time]\nroot = 'cfs'":  `^f:2:1: .*before the first \[table\]`,
+		"\nservices = true":     `^f:2:1: .*belongs in \[machine\]`,
+		"\naddr = '10.0.0.256'": `^f:2:1: addr: `,
+		"\nweb.listen = 'x'":    `^f:2:5: web.listen: `,
+		"[[interface]]\nname = 'a'\ngateway = 'x'\nroutes = [{to = '::/0'}]": `^f:3:1: interface.gateway: `,
+		"classes = ['" + strings.Repeat("a", 33) + "']":                      `^f:1:1: classes: `,
+		"classes = [" + strings.Repeat("'a',", 17) + "]":                     `^f:1:1: classes: `,
+	} {
+		if _, err := Parse("f", text); err == nil || !regexp.MustCompile(want).MatchString(err.Error()) {
+			t.Errorf("%q: %v, want %s", text, err, want)
+		}
+	}
+}
