@@ -3,7 +3,6 @@ package applet
 import (
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"ssi/internal/api"
-	"ssi/internal/config"
 	"ssi/internal/id"
 	"ssi/netboot/machine"
 )
@@ -100,7 +98,8 @@ other machines during that time. --next --count 0 cancels this.
 Each line is: MAC[,MAC…] [node=N] [name=NAME] [class=CLASS] [arch=ARCH]
 [address=IPV4] [boot=KIND] [args=…]. args takes the rest of the line, and # starts
 a comment. A CSV file is also accepted if its first line names the columns: mac,
-node, name, class, arch, address, boot, args. Requires root.`,
+node, name, class, arch, address, boot, args. Other columns are ignored with a
+warning. Requires root.`,
 		Example: `  ` + name + ` 52:54:00:77:00:02
   ` + name + ` 52:54:00:77:00:03 --node 3 --name db1 --address 10.0.0.3
   ` + name + ` --next --count 4 --for 15m
@@ -166,22 +165,14 @@ func addNext(cmd *cobra.Command, env *Env, p api.MachineNextParams) error {
 }
 
 func readMachineList(env *Env, path string) ([]api.MachineSpec, error) {
-	in, from := env.Stdin, "stdin"
-	if path != "-" {
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		in, from = f, path
-	}
-	b, err := io.ReadAll(io.LimitReader(in, maxMachineList+1))
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", from, err)
-	}
-	text, err := config.Text(from, b)
+	from := inputName(path)
+	text, err := readText(env, path, maxMachineList)
 	if err != nil {
 		return nil, err
 	}
-	return machine.ParseList(from, text)
+	specs, ignored, err := machine.ParseList(from, text)
+	if err == nil && len(ignored) > 0 {
+		fmt.Fprintf(env.Stderr, "%s: ignoring unknown columns: %s\n", from, strings.Join(ignored, ", "))
+	}
+	return specs, err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/config"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -155,6 +156,9 @@ func nodeArg(ctx context.Context, env *Env, arg string) (id.Node, error) {
 		return found[0], nil
 	case len(found) > 1: // a leader of an older version let them join
 		return 0, errno.New(errno.Exists, "", 0, "nodes %v are all named %q: give a number", found, arg)
+	}
+	if i := slices.Index(names, config.NameLabel(arg)); i >= 0 { // it booted an older version from the network
+		return s.Nodes[i].Node, nil
 	}
 	return 0, errno.New(errno.NotFound, "", 0, "no node is named %q; the nodes are: %s", arg, strings.Join(names, " "))
 }

@@ -44,27 +44,44 @@ type upgradee struct {
 
 func (n *upgradee) String() string { return fmt.Sprintf("%s (%d)", n.Name, n.Node) }
 
+// canSpareVoter returns an error if so many voters are down that restarting another one would lose the quorum.
+func canSpareVoter(s *api.ClusterStatus) error {
+	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n api.NodeInfo) bool { return !n.Votes() })
+	voters, away := len(all), slices.DeleteFunc(all, api.NodeInfo.Works)
+	if len(away) > 0 && 2*(len(away)+1) >= voters {
+		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or use --force",
+			away[0].Name, away[0].State)
+	}
+	return nil
+}
+
+// workingNodes resolves the arguments of --node, which must be up.
+func workingNodes(ctx context.Context, env *Env, s *api.ClusterStatus, named []string) (map[id.Node]bool, error) {
+	nodes := map[id.Node]bool{}
+	for _, arg := range named {
+		n, err := nodeArg(ctx, env, arg)
+		if err != nil {
+			return nil, err
+		} else if info, _ := s.Find(n); !info.Works() {
+			return nil, fmt.Errorf("node %d is not UP; see `cluster`", n)
+		}
+		nodes[n] = true
+	}
+	return nodes, nil
+}
+
 // choose finds the nodes, of which the one with init comes last, and asks what they run.
 func (r *rollout) choose(ctx context.Context, named []string) error {
 	s, err := status(ctx, r.env, api.StatusParams{Barrier: true})
 	if err != nil {
 		return err
 	}
-	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n api.NodeInfo) bool { return !n.Votes() })
-	voters, away := len(all), slices.DeleteFunc(all, api.NodeInfo.Works)
-	if len(away) > 0 && 2*(len(away)+1) >= voters && !r.force {
-		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or use --force",
-			away[0].Name, away[0].State)
+	if err := canSpareVoter(s); err != nil && !r.force {
+		return err
 	}
-	only := map[id.Node]bool{}
-	for _, arg := range named {
-		n, err := nodeArg(ctx, r.env, arg)
-		if err != nil {
-			return err
-		} else if info, _ := s.Find(n); !info.Works() {
-			return fmt.Errorf("node %d is not UP; see `cluster`", n)
-		}
-		only[n] = true
+	only, err := workingNodes(ctx, r.env, s, named)
+	if err != nil {
+		return err
 	}
 	for _, info := range s.Nodes {
 		n := &upgradee{Node: info.Node, Name: info.Name, info: info}

@@ -9,6 +9,7 @@
 #include <errno.h>
 #include <stdint.h>
 #include <string.h>
+#include <strings.h>
 #include <unistd.h>
 
 #ifdef __cplusplus
@@ -153,7 +154,7 @@ static inline clusternode_t cluster_getnodebyname(const char *name)
 	if (max < 0)
 		return CLUSTERNODE_INVAL;
 	for (node = 1; node <= max; node++)
-		if (clusternode_info(node, sizeof info, &info) == 0 && strcmp(info.name, name) == 0)
+		if (clusternode_info(node, sizeof info, &info) == 0 && strcasecmp(info.name, name) == 0)
 			return node;
 	errno = ENOENT;
 	return CLUSTERNODE_INVAL;

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -124,7 +125,7 @@ func Membership() (epoch uint64, nodes []int, err error) {
 	return binary.NativeEndian.Uint64(head), nodes, err
 }
 
-// NodeByName is the number of a node. ENOENT: there is none of that name.
+// NodeByName is the number of a node; case is ignored. ENOENT: there is none of that name.
 func NodeByName(name string) (int, error) {
 	info, err := GetInfo()
 	if err != nil {
@@ -133,7 +134,7 @@ func NodeByName(name string) (int, error) {
 	for n := 1; n <= info.MaxNodes; n++ {
 		node, err := GetNode(n)
 		switch {
-		case err == nil && node.Name == name:
+		case err == nil && strings.EqualFold(node.Name, name):
 			return n, nil
 		case err != nil && !errors.Is(err, unix.ENOENT):
 			return 0, err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"ssi/cluster/member"
 	"ssi/cluster/registry"
@@ -63,7 +64,7 @@ func (d *Director) Configured() bool {
 // permits reports whether a node may direct.
 func (s settings) permits(n member.Node) bool {
 	named := func(who string) bool {
-		return who == n.Node.String() || who == n.Info.Name || slices.Contains(n.Info.Classes, who)
+		return who == n.Node.String() || strings.EqualFold(who, n.Info.Name) || slices.Contains(n.Info.Classes, who)
 	}
 	return s.from != 0 && n.State == member.Up && !n.Info.Witness &&
 		(len(s.Directors) == 0 || slices.ContainsFunc(s.Directors, named))

@@ -61,7 +61,8 @@ func (t *term) Lookup(q dhcp.Query) dhcp.Machine {
 		m.Bootfile = t.bootfile(q.Firmware, machine.KindAuto)
 	}
 	if d := answer.Machine; d != nil {
-		m.Addr, m.Hostname = d.Address, d.Name
+		m.Addr = d.Address
+		m.Hostname, _, _ = strings.Cut(d.Name, ".")
 		if d.Boot != "" {
 			m.Bootfile = t.bootfile(q.Firmware, d.Boot)
 		}
@@ -131,7 +132,7 @@ func (t *term) of(ip netip.Addr) loader.Boot {
 		if answer.Machine.Name != "" {
 			boot.Cmdline = append(boot.Cmdline, loader.Param{Key: "ssi.name", Value: answer.Machine.Name})
 		}
-		boot.Cmdline = append(boot.Cmdline, params(answer.Machine.Args)...)
+		boot.Cmdline = append(boot.Cmdline, params(answer.Machine.KernelArgs())...)
 		boot.Initramfs = t.initramfs(answer.Machine.Class)
 	}
 	return boot

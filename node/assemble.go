@@ -182,7 +182,9 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 	upgrades := a.addUpgrade(local)
-	a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who}, self, local)
+	view := a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who},
+		self, local)
+	a.addReload(local, upgrades, view.URL)
 	a.add(Part{Name: "daemons", Status: daemonStatus})
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
 	a.add(Part{Name: "devices", Leave: a.flushDevices})

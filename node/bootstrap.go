@@ -50,7 +50,7 @@ func (Bootstrap) Init(ctx context.Context, o applet.InitOptions) (applet.InitRes
 // configOf is the configuration of the system that founds a cluster, with its state directory as it is seen from here.
 func configOf(o applet.InitOptions) (config.Config, error) {
 	if o.Root == "" {
-		return host.LoadConfig()
+		return host.NewNodeConfig()
 	}
 	path, err := securejoin.SecureJoin(o.Root, config.Path)
 	if err != nil {
@@ -67,7 +67,7 @@ func configOf(o applet.InitOptions) (config.Config, error) {
 
 // Join asks a cluster to be let in.
 func (b Bootstrap) Join(ctx context.Context, o applet.JoinOptions) (applet.JoinResult, error) {
-	cfg, err := host.LoadConfig()
+	cfg, err := host.NewNodeConfig()
 	if err != nil {
 		return applet.JoinResult{}, err
 	}

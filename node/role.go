@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -47,14 +48,21 @@ func Run(version string) int {
 	// kernel, for caught calls and for those of other nodes, each keep one for some time.
 	runtime.GOMAXPROCS(runtime.NumCPU() + 3)
 	collectLater()
-	cfg, cfgErr := host.LoadConfig()
+	settings, cfgErr := host.LoadSettings()
+	cfg := settings.Config
 	log := host.Log("node", cfg.LogLevel, host.ConsoleNews()...)
 	if err := boot.SetLogJSON(cfg.LogFormat == config.LogJSON); err != nil {
 		log.Warn("cannot apply log_format", "err", err)
 	}
-	n := &role{cfg: cfg, log: log, version: version}
+	n := &role{cfg: cfg, settings: settings, log: log, version: version}
 	if cfgErr == nil {
 		n.cfg.Root, n.refused = cfs.KindNow(cfg)
+		if _, later := cfs.KindNow(settings.File); later != nil {
+			n.refused = later
+		}
+	}
+	if settings.Problem != nil {
+		log.Error("using the last working configuration", "op", "config", "err", settings.Problem)
 	}
 	keep, err := keeper.Open(log, n.exits.Exited)
 	if err != nil {
@@ -66,14 +74,16 @@ func Run(version string) int {
 	keep.StartHeartbeat()
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
+	defer context.AfterFunc(ctx, n.markStopped)() // a slow shutdown ends with SIGKILL
 	err = cfgErr
 	if err == nil {
 		err = n.run(ctx)
 	}
 	switch {
 	case ctx.Err() != nil:
+		n.markStopped()
 		return 0
-	case errors.Is(err, cluster.ErrRestart):
+	case errors.Is(err, cluster.ErrRestart), err != nil && settings.MarkFailed(err):
 		log.Warn("restarting", "err", err)
 		if n.hasCFS() { // which answers no thread of this daemon before the next one has joined
 			_ = keep.StartAnew() // else PID 1 waits, as for any other
@@ -81,6 +91,7 @@ func Run(version string) int {
 		return 0
 	}
 	log.Error("the node cannot run", "err", err)
+	n.markStopped()
 	ctx, cancel := context.WithTimeout(ctx, failedPause)
 	defer cancel()
 	n.explain(ctx, err)
@@ -89,6 +100,8 @@ func Run(version string) int {
 
 // role is the node daemon.
 type role struct {
+	settings host.Settings // as loaded; cfg has the name and root that are in effect
+
 	cfg     config.Config
 	log     *slog.Logger
 	refused error // why the root is not that of ssi.toml
@@ -102,6 +115,12 @@ type role struct {
 
 	mu    sync.Mutex
 	talks func() []netip.Addr // the addresses over which the nodes talk now; nil before they do
+}
+
+func (n *role) markStopped() {
+	if err := host.MarkStopped(); err != nil {
+		n.log.Warn("some changes to ssi.toml will need a reboot", "op", "config", "err", err)
+	}
 }
 
 // hasCFS reports whether users of this node have files by CFS.
@@ -144,6 +163,9 @@ func (n *role) run(ctx context.Context) error {
 	defer func() { n.reports.close() }()
 	if err := n.admit(ctx); err != nil {
 		return err
+	}
+	if now, err := host.LoadConfig(); err == nil && len(config.Changes(n.settings.Config, now)) > 0 {
+		return fmt.Errorf("%w: ssi.toml changed while the machine waited to join", cluster.ErrRestart)
 	}
 	a, err := n.assemble()
 	if err != nil {

@@ -104,11 +104,11 @@ func RunGenerator(args []string) error {
 	}
 	root := args[0]
 	if root == world.RootAdopted {
-		cfg, err := config.Load(config.Path)
-		if err == nil && !cfg.Machine.Services { // not any more; a mistake in the file lets nothing run twice
+		s, err := host.LoadSettings()
+		if err == nil && !s.File.Machine.Services { // not any more; a mistake in the file lets nothing run twice
 			return nil
 		}
-		root = rootOf(cfg)
+		root = rootOf(s.Config)
 	}
 	err := service.Generate("", args[1], root == world.RootTaken, root == world.RootOwn)
 	if root == world.RootOwn {

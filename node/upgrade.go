@@ -41,9 +41,12 @@ func (a *assembly) addUpgrade(local *api.Server) *upgrade.Agent {
 
 // RunPreflight is the role upgrade.PreflightRole.
 func RunPreflight(version string) error {
-	cfg, err := host.LoadConfig()
+	s, err := host.ReadSettings()
+	if err == nil { // the file itself is valid
+		s, err = host.LoadSettings()
+	}
 	if err == nil {
-		_, err = cluster.ReadIdentity(cfg.StateDir)
+		_, err = cluster.ReadIdentity(s.Config.StateDir)
 	}
 	return upgrade.Preflight(os.Stdout, version, err)
 }

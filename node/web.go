@@ -11,7 +11,7 @@ import (
 )
 
 // addWeb adds the parts that show the cluster. c has what other parts know.
-func (a *assembly) addWeb(c monitor.Config, self *host.Self, local *api.Server) {
+func (a *assembly) addWeb(c monitor.Config, self *host.Self, local *api.Server) *web.Service {
 	var view *web.Service
 	c.Cluster, c.Version, c.Rack, c.StateDir, c.CFS = a.cluster, a.version, a.cfg.Rack, a.cfg.StateDir, a.files.Status
 	c.Machine = func() []byte { return self.Encoded(a.status()) }
@@ -31,4 +31,5 @@ func (a *assembly) addWeb(c monitor.Config, self *host.Self, local *api.Server) 
 		Addr: self.Addrs[0], Log: a.log}, local)
 	a.add(Part{Name: "monitor", Run: source.Run})
 	a.add(Part{Name: "web", Run: view.Run, Status: view.Status, Close: view.Close})
+	return view
 }

@@ -74,5 +74,5 @@ func (a *Agent) occupy() error {
 		}
 		a.busy.Unlock()
 	}
-	return errno.New(errno.Exists, "", 0, "the node is being upgraded; wait until that finishes")
+	return errno.New(errno.Exists, "", 0, "the node is being upgraded or reloaded; wait until that finishes")
 }

@@ -34,8 +34,9 @@ type record struct {
 
 // The steps.
 const (
-	stepForth = "forth" // the new program is installed and tried
-	stepBack  = "back"  // the same for the former one
+	stepForth   = "forth"   // the new program is installed and tried
+	stepBack    = "back"    // the same for the former one
+	stepRestart = "restart" // only the node daemon restarts, and nothing is installed
 )
 
 func readRecord() (r record) {
@@ -50,7 +51,7 @@ func (r record) write() error {
 }
 
 // Happened reports whether this node has switched since its start, or is about to.
-func Happened() bool { return readRecord() != record{} }
+func Happened() bool { return readRecord().SHA256 != "" }
 
 // begin serves api.MethodUpgradeSwitch.
 func (a *Agent) begin(_ context.Context, p api.UpgradeParams) (none struct{}, err error) {
@@ -80,6 +81,11 @@ func (a *Agent) Run(ctx context.Context) error {
 			return nil
 		case p := <-a.begun:
 			r, limit := readRecord(), a.Cluster.NodeLease()/2
+			if r.Step == stepRestart {
+				r.Error = a.restart(ctx).Error()
+				a.finish(ctx, r)
+				continue
+			}
 			if p.Force || !a.canLend() { // an election comes first
 				limit = keeper.TrialTime
 			}
@@ -131,6 +137,7 @@ func (a *Agent) goBack(ctx context.Context, r record, why string) record {
 // resume is for a daemon that has started during a switch.
 func (a *Agent) resume(ctx context.Context, r record) record {
 	switch verdict := os.Getenv(keeper.TrialEnv); {
+	case r.Step == stepRestart:
 	case verdict == keeper.TrialOn:
 		if err := a.confirm(ctx); err != nil {
 			r.Error = cmp.Or(r.Error, err.Error())
@@ -174,10 +181,14 @@ func installed(names ...string) bool {
 
 // finish lets the next node have its turn. If this daemon ends before, the next one does.
 func (a *Agent) finish(ctx context.Context, r record) {
-	a.tellClients(ctx)
+	done := "restart finished"
+	if r.Step != stepRestart {
+		done = "version switch finished"
+		a.tellClients(ctx)
+	}
 	for range retry.Until(ctx, 50*time.Millisecond, time.Second) {
 		if r.Step = ""; ctx.Err() == nil && a.endTurn(ctx) == nil && r.write() == nil {
-			a.Log.Info("version switch finished", "op", "upgrade", "version", a.Version, "err", r.Error)
+			a.Log.Info(done, "op", "upgrade", "version", a.Version, "err", r.Error)
 			return
 		}
 	}

@@ -124,6 +124,14 @@ func (s *Service) apply(ctx context.Context) (now api.WebStatus) {
 	return now
 }
 
+// URL returns the address of the web view on this node, or "" if it is off.
+func (s *Service) URL() string {
+	if now := s.status.Load(); now != nil {
+		return now.URL
+	}
+	return ""
+}
+
 func ownAddresses() (all []string) {
 	addrs, _ := net.InterfaceAddrs() // else the certificate has fewer
 	for _, a := range addrs {

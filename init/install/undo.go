@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"ssi/cfs/rpc"
+	"ssi/internal/config"
 )
 
 // UndoOptions is how to uninstall.
@@ -43,6 +44,11 @@ func undo(ctx context.Context, d *disk, o UndoOptions) error {
 	if r == nil {
 		_, err := fmt.Fprintf(o.Out, "nothing to undo: there is no %s\n", recordFile)
 		return err
+	}
+	if !o.DryRun {
+		if err := d.remove(config.GoodPath); err != nil {
+			return err
+		}
 	}
 	for _, e := range slices.Backward(slices.Clone(r.Entries)) {
 		if err := ctx.Err(); err != nil {

@@ -46,6 +46,7 @@ func methods() []method {
 		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},
 		{MethodCFSMove, CFSMoveParams{}, struct{}{}},
 		{MethodSnapshot, SnapshotParams{}, Snapshot{}},
+		{MethodConfigCheck, ConfigParams{}, ConfigStatus{}}, {MethodConfigReload, ConfigParams{}, struct{}{}},
 		{MethodUpgradeStatus, UpgradeParams{}, UpgradeStatus{}}, {MethodUpgradeStage, UpgradeParams{}, struct{}{}},
 		{MethodUpgradeSwitch, UpgradeParams{}, struct{}{}},
 		{MethodFacts, struct{}{}, Facts{}}, {MethodSupport, SupportParams{}, SupportFiles{}},

@@ -85,3 +85,9 @@ func patterns(names []string) ([]string, error) {
 	slices.Sort(all)
 	return slices.Compact(all), nil
 }
+
+// CheckClasses returns an error if a hardware class is unknown.
+func CheckClasses(classes []string) error {
+	_, err := patterns(classes)
+	return err
+}

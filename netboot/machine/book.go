@@ -62,7 +62,7 @@ func (b *Book) put(m *Machine) error {
 		switch {
 		case m.Node != 0 && other.Node == m.Node:
 			return taken("node number %d belongs to %s", m.Node, other)
-		case m.Name != "" && other.Name == m.Name:
+		case m.Name != "" && strings.EqualFold(other.Name, m.Name):
 			return taken("the name %s belongs to %s", m.Name, other)
 		case m.Address.IsValid() && other.Address == m.Address:
 			return taken("the address %s belongs to %s", m.Address, other)
@@ -108,7 +108,7 @@ func (b *Book) Find(arg string) (*Machine, error) {
 			"no machine has the MAC address %s; see `clustertab`", mac)
 	}
 	for _, m := range b.machines {
-		if m.Name != "" && m.Name == arg || m.Node != 0 && m.Node.String() == arg {
+		if m.Name != "" && strings.EqualFold(m.Name, arg) || m.Node != 0 && m.Node.String() == arg {
 			return m, nil
 		}
 	}
@@ -166,7 +166,7 @@ func (b *Book) diff(old *Book) (checks []*registry.Compare, ops []*registry.Op) 
 	}
 	for _, m := range b.Machines() {
 		if old.machines[m.ID()] != m {
-			ops = append(ops, registry.PutOp(keyMachine(m.ID()), encode(m), 0))
+			ops = append(ops, registry.PutOp(keyMachine(m.ID()), encode(m.stored()), 0))
 		}
 	}
 	if b.next.Left != old.next.Left || !b.next.Until.Equal(old.next.Until) {

@@ -76,7 +76,7 @@ func FuzzParseMAC(f *testing.F) {
 func FuzzParseList(f *testing.F) {
 	f.Add("52:54:00:77:00:02,52:54:00:77:00:03 node=2 name=a class=b arch=amd64 address=10.0.0.2 boot=uki args=x y # z\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		list, err := ParseList("x", text)
+		list, _, err := ParseList("x", text)
 		if err != nil {
 			return
 		}

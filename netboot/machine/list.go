@@ -28,12 +28,18 @@ func plain(err error) string {
 //
 // args takes the rest of its line; # begins a comment. from is where the text is
 // from, for messages. The first bad line is the error, and nothing else. A table that a
-// spreadsheet has saved is read too: see findColumns.
-func ParseList(from, text string) ([]api.MachineSpec, error) {
-	if len(text) > maxListing {
-		return nil, invalid("%s: longer than %d bytes", from, maxListing)
-	}
+// spreadsheet has saved is read too: see findColumns. ignored lists its unknown columns
+// that have data, by quoted name or by number.
+func ParseList(from, text string) (specs []api.MachineSpec, ignored []string, err error) {
 	l := list{from: from}
+	specs, err = l.parse(text)
+	return specs, l.ignored, err
+}
+
+func (l *list) parse(text string) ([]api.MachineSpec, error) {
+	if len(text) > maxListing {
+		return nil, invalid("%s: longer than %d bytes", l.from, maxListing)
+	}
 	if columns, delimiter, at := findColumns(text); columns != nil {
 		return l.table(text, columns, delimiter, at)
 	}
@@ -55,8 +61,9 @@ func ParseList(from, text string) ([]api.MachineSpec, error) {
 
 // list collects the machines of a list.
 type list struct {
-	from  string
-	specs []api.MachineSpec
+	from    string
+	specs   []api.MachineSpec
+	ignored []string
 }
 
 // add takes the machine of a line, or says what is wrong with it.

@@ -94,6 +94,7 @@ func decodeMachine(e *registry.Entry) (*Machine, error) {
 	if len(m.MACs) == 0 || e.Key != keyMachine(m.ID()) {
 		return nil, fmt.Errorf("registry key %s is damaged: it describes another machine", e.Key)
 	}
+	m.Args = withoutNameArgs(m.Args)
 	return m, nil
 }
 

@@ -3,8 +3,10 @@ package machine
 import (
 	"encoding/csv"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"ssi/internal/api"
@@ -28,6 +30,9 @@ func findColumns(text string) (columns []string, delimiter rune, line int) {
 			columns := strings.Split(strings.ToLower(s), string(delimiter))
 			for i, c := range columns {
 				columns[i] = strings.Trim(c, "\" \t\r\n")
+				if columns[i] == "mac address" {
+					columns[i] = columnMAC
+				}
 			}
 			if slices.Contains(columns, columnMAC) {
 				return columns, delimiter, line
@@ -40,11 +45,7 @@ func findColumns(text string) (columns []string, delimiter rune, line int) {
 // table reads the rows below the names of the columns. An empty cell says nothing.
 func (l *list) table(text string, columns []string, delimiter rune, at int) ([]api.MachineSpec, error) {
 	for i, c := range columns {
-		if err := setField(new(api.MachineSpec), c, "1"); c != columnMAC && c != "" && err != nil {
-			return nil, invalid("%s: line %d: unknown column %.32q: use mac, node, name, class, arch, address, "+
-				"boot, args, and delete others", l.from, at, c)
-		}
-		if c != "" && slices.Contains(columns[:i], c) {
+		if knownColumn(c) && slices.Contains(columns[:i], c) {
 			return nil, invalid("%s: line %d: there are two columns %q", l.from, at, c)
 		}
 	}
@@ -62,20 +63,35 @@ func (l *list) table(text string, columns []string, delimiter rune, at int) ([]a
 		if n <= at || strings.TrimSpace(strings.Join(row, "")) == "" {
 			continue
 		}
-		spec, err := rowSpec(columns, row)
+		spec, err := l.rowSpec(columns, row)
 		if err := l.add(n, spec, err); err != nil {
 			return nil, err
 		}
 	}
 }
 
-func rowSpec(columns, row []string) (spec api.MachineSpec, err error) {
+func knownColumn(name string) bool {
+	return name == columnMAC || setField(new(api.MachineSpec), name, "1") == nil
+}
+
+func (l *list) ignore(column string) {
+	const most = 32
+	if len(l.ignored) < most && !slices.Contains(l.ignored, column) {
+		l.ignored = append(l.ignored, column)
+	}
+}
+
+func (l *list) rowSpec(columns, row []string) (spec api.MachineSpec, err error) {
 	for i, cell := range row {
 		cell = strings.TrimSpace(cell)
 		switch {
 		case cell == "":
+		case i >= len(columns) && slices.Contains(columns, "args"): // as in console=ttyS0,115200
+			return spec, invalid("%.64q is in a column without a name; quote args that contain the separator", cell)
 		case i >= len(columns) || columns[i] == "":
-			return spec, invalid("%.64q is in a column without a name", cell)
+			l.ignore(strconv.Itoa(i + 1))
+		case !knownColumn(columns[i]):
+			l.ignore(fmt.Sprintf("%.32q", columns[i]))
 		case columns[i] == columnMAC:
 			spec.MACs = strings.FieldsFunc(cell, func(r rune) bool { return strings.ContainsRune(",;/", r) })
 		default:

@@ -121,19 +121,6 @@ func parseMACs(texts []string) ([]MAC, error) {
 	return macs, nil
 }
 
-// checkName takes a label of a host name: RFC 1123, section 2.1. One that is a
-// number could not be told from a node number.
-func checkName(s string) error {
-	ok := s != "" && len(s) <= maxName && s[0] != '-' && s[len(s)-1] != '-' &&
-		strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == "" && strings.Trim(s, "0123456789") != ""
-	if !ok {
-		return invalid("%.64q is not a valid machine name: use up to %d lower-case letters, digits and dashes, "+
-			"not only digits", s,
-			maxName)
-	}
-	return nil
-}
-
 func checkClass(s string) error {
 	if len(s) > maxWord || strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
 		return invalid("%.64q is not a hardware class: use up to %d lower-case letters, digits, dots and dashes",
@@ -153,7 +140,7 @@ func parseAddress(s string) (netip.Addr, error) {
 	if s == "" {
 		return netip.Addr{}, nil
 	}
-	addr, err := netip.ParseAddr(s)
+	addr, err := config.ParseIP(s)
 	if err != nil || !addr.Is4() || !addr.IsGlobalUnicast() {
 		return netip.Addr{}, invalid("%.64q is not an IPv4 host address", s)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 func specs(lines string) []api.MachineSpec {
-	list, err := ParseList("list", lines)
+	list, _, err := ParseList("list", lines)
 	if err != nil {
 		panic(err)
 	}
@@ -292,8 +292,8 @@ func TestBadSpecs(t *testing.T) {
 		{api.MachineSpec{MACs: []string{ok, ok}}, "given twice"},
 		{api.MachineSpec{MACs: make([]string, 9)}, "at most 8"},
 		{api.MachineSpec{MACs: []string{ok}, Node: 128}, "128 is not a node number"},
-		{api.MachineSpec{MACs: []string{ok}, Name: "a.b"}, "is not a valid machine name"},
-		{api.MachineSpec{MACs: []string{ok}, Name: "7"}, "not only digits"},
+		{api.MachineSpec{MACs: []string{ok}, Name: "a_b"}, "is not a valid machine name"},
+		{api.MachineSpec{MACs: []string{ok}, Name: "7"}, "other than a number"},
 		{api.MachineSpec{MACs: []string{ok}, Name: strings.Repeat("a", 64)}, "is not a valid machine name"},
 		{api.MachineSpec{MACs: []string{ok}, Class: "../x"}, "not a hardware class"},
 		{api.MachineSpec{MACs: []string{ok}, Arch: "vax"}, "not a supported architecture"},
@@ -328,7 +328,7 @@ func TestParseList(t *testing.T) {
 		{strings.Repeat("52:54:00:00:00:10\n", MaxList+1), "list: line 121: more than 120"},
 		{strings.Repeat("#", maxListing+1), "list: longer than"},
 	} {
-		_, err := ParseList("list", c.text)
+		_, _, err := ParseList("list", c.text)
 		wantErr(t, err, errno.Invalid, c.want)
 	}
 	if got := specs("\t52:54:00:00:00:10\tnode=3  args=a=b c  # x")[0]; got.Node != 3 || got.Args != "a=b c" || got.Line != 1 {
@@ -384,20 +384,19 @@ func TestParseTable(t *testing.T) {
 		"Rack 7, second floor\n\nmac,node,name,address,args\n5254.0000.0010,3,db1,10.0.0.3,a=b c\n\"52:54:00:00:00:11\",,,,\n",
 		"name\tmac\tnode\taddress\targs\ndb1\t52:54:00:00:00:10\t3\t10.0.0.3\ta=b c\n\t52:54:0:0:0:11\n",
 	} {
-		got, err := ParseList("list", text)
+		got, _, err := ParseList("list", text)
 		if err != nil || len(got) != 2 || got[0].Node != 3 || got[0].Name != "db1" || got[0].Address != "10.0.0.3" || got[0].Args != "a=b c" || got[1].Name != "" {
 			t.Errorf("%q: %+v, %v", text, got, err)
 		}
 	}
 	for text, want := range map[string]string{
-		"mac;adress\n":    `list: line 1: unknown column "adress"`,
 		"mac;name;name\n": `list: line 1: there are two columns "name"`,
 		"mac;name\n":      "list: no machines listed",
-		"title\nmac;name\n52:54:00:00:00:10;Ä\n":   "list: line 3:",
-		"mac;name\n;db1\n":                         "list: line 2: the MAC address is missing",
-		"mac;name\n52:54:00:00:00:10;db1;a room\n": `list: line 2: "a room" is in a column without a name`,
+		"title\nmac;name\n52:54:00:00:00:10;Ä\n":           "list: line 3:",
+		"mac;name\n;db1\n":                                 "list: line 2: the MAC address is missing",
+		"mac,args\n52:54:00:00:00:10,console=ttyS0,9600\n": `list: line 2: "9600" is in a column without a name`,
 	} {
-		_, err := ParseList("list", text)
+		_, _, err := ParseList("list", text)
 		wantErr(t, err, errno.Invalid, want)
 	}
 }

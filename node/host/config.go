@@ -48,16 +48,6 @@ func BootedFrom(words []string) string {
 	return url
 }
 
-// LoadConfig is the configuration of this machine: its file or, where it was
-// booted over the network and has none, its kernel command line.
-func LoadConfig() (config.Config, error) {
-	words := KernelParams()
-	if _, err := os.Stat(config.Path); err != nil && Owned() && BootedFrom(words) != "" {
-		return config.FromParams(words)
-	}
-	return config.Load(config.Path)
-}
-
 // Owned reports whether ssi is the init of this machine, so that its
 // devices, network and clock are ours: PID 1 of the first PID namespace runs this binary.
 func Owned() bool {
@@ -96,6 +86,6 @@ func WorldWanted() bool {
 		_, err := os.Stat(worldMark)
 		return err == nil
 	}
-	cfg, err := config.Load(config.Path) // the node daemon says what is wrong
-	return err == nil && cfg.Machine.Services
+	s, err := LoadSettings() // the node daemon says what is wrong
+	return err == nil && s.File.Machine.Services
 }

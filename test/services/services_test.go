@@ -54,7 +54,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	const address = `onall --no-prefix sh -c 'ip -4 -o addr | grep -q 10.85.0.200/32 && clusternode_num; true'`
 	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^probe runs on node 2.\n$`, "")
 	c.WaitMatch(1, runs, `^2\n$`)
-	c.ExpectStatus(nil, `ssi service place probe any --address 10.85.0.200/24`, 0, `^probe runs on node 2.\n$`, "")
+	c.ExpectStatus(nil, `ssi service place probe any --address 10.85.0.200`, 0, `^probe runs on node 2.\n$`, "")
 	c.WaitMatch(1, address, `^2\n$`)
 	c.ExpectStatus(nil, `ssi service move probe 3`, 0, `^probe runs on node 3.\n$`, "")
 	c.WaitMatch(1, runs, `^3\n$`)
