@@ -8,7 +8,7 @@ SHELL       := /bin/bash
 export CGO_ENABLED := 0
 # Everywhere, so that nothing is compiled twice.
 export GOFLAGS := $(strip $(shell go env GOFLAGS) -trimpath)
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
+VERSION := $(shell packaging/version)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 GOBUILD := go build -ldflags '$(LDFLAGS)'
 PREFIX  ?= /usr
@@ -176,6 +176,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json docs/web.png $(DESTDIR)$(SHARE)/doc/ssi/
 	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
 	chmod 0755 $(DESTDIR)/usr/sbin/umount.fuse.cfs
+	install -D -m 0644 libcluster/cluster.h $(DESTDIR)$(PREFIX)/include/cluster.h
 	install -D -m 0644 packaging/ssi.service $(DESTDIR)$(PREFIX)/lib/systemd/system/ssi.service
 	install -d $(DESTDIR)/etc/ssi/nodeup.d $(DESTDIR)/etc/ssi/nodedown.d
 	test -e $(DESTDIR)/etc/ssi/ssi.toml || install -m 0644 docs/ssi.toml $(DESTDIR)/etc/ssi/ssi.toml
@@ -186,7 +187,7 @@ package: build man ## a .deb and a .tar.gz in .build/package
 	rm -rf .build/stage && mkdir -p .build/stage/usr/sbin && ln -s usr/sbin .build/stage/sbin
 	$(MAKE) -s install DESTDIR=$(CURDIR)/.build/stage PREFIX=/usr
 	rm .build/stage/sbin && mv .build/stage/usr/bin/cluster .build/stage/usr/sbin/
-	packaging/build .build/stage .build/package
+	packaging/build .build/stage .build/package $(VERSION)
 
 generate: ## the .pb.go files from the .proto files
 	@.ci/deps protobuf-compiler

@@ -31,6 +31,8 @@ exec chroot . sh -euc '
 	say "$(which ssi onnode cluster | tr "\n" " ")"
 	say "$(ls -d /etc/ssi/* | tr "\n" " ")"
 	test -s /usr/lib/systemd/system/ssi.service && test -s /usr/share/man/man5/ssi.toml.5.gz && test -s /usr/share/bash-completion/completions/onnode
+	test -s /usr/include/cluster.h
+	ssi version | grep -F "ssi $(dpkg-query -W ssi | cut -f2) "
 	say "$(ssi lab run -n 2 -- onnode 2 uname -n)"
 	echo "name = \"mine\"" >/etc/ssi/ssi.toml
 	mkdir -p /var/lib/ssi && touch /var/lib/ssi/cluster.json
