@@ -19,7 +19,7 @@ func newConfig(env *Env) *cobra.Command {
 		RunE:    NeedSubcommand,
 	}
 	cmd.AddCommand(configCheck(env))
-	return Manual(cmd, ExitPlain, "ssi-reload(1)", "ssi.toml(5)")
+	return Manual(cmd, ExitPlain, "ssi-reload(1)", "ssi-doctor(1)")
 }
 
 func configCheck(env *Env) *cobra.Command {
@@ -56,7 +56,7 @@ this machine's file in that way.`,
 	cmd.Flags().StringSliceVar(&nodes, "node", nil, "check only this `NODE`; may be repeated")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
 	return Manual(cmd, "0 the configuration is valid\n1 it is invalid, or could not be checked\n2 usage error",
-		"ssi-reload(1)", "ssi.toml(5)")
+		"ssi-reload(1)", "ssi-doctor(1)")
 }
 
 func checkConfigFile(cmd *cobra.Command, env *Env, path string) error {

@@ -55,7 +55,7 @@ down are skipped; they read their file when they boot.`,
 	f.StringSliceVar(&nodes, "node", nil, "check and reload only this `NODE`; may be repeated")
 	f.BoolVar(&force, "force", false, "proceed even if a voter is down")
 	f.Bool("json", false, "print the result as JSON")
-	return Manual(cmd, ExitPlain, "ssi-config-check(1)", "ssi.toml(5)")
+	return Manual(cmd, ExitPlain, "ssi-config(1)", "ssi-doctor(1)")
 }
 
 // nodeConfig is the result of checking or reloading one file. Node is 0 if the command checked it by itself.

@@ -37,6 +37,9 @@ func (Bootstrap) Init(ctx context.Context, o applet.InitOptions) (applet.InitRes
 		Dir: cfg.StateDir, Name: o.Name, Node: o.Node, Profile: profile, Addr: addr, Tokens: o.Tokens, Force: o.Force,
 		Registry: o.Registry,
 	})
+	if err == nil && o.Root == "" {
+		err = host.ForgetSettings()
+	}
 	if err != nil {
 		return applet.InitResult{}, err
 	}
@@ -50,7 +53,7 @@ func (Bootstrap) Init(ctx context.Context, o applet.InitOptions) (applet.InitRes
 // configOf is the configuration of the system that founds a cluster, with its state directory as it is seen from here.
 func configOf(o applet.InitOptions) (config.Config, error) {
 	if o.Root == "" {
-		return host.NewNodeConfig()
+		return host.ReadConfig()
 	}
 	path, err := securejoin.SecureJoin(o.Root, config.Path)
 	if err != nil {
@@ -67,12 +70,15 @@ func configOf(o applet.InitOptions) (config.Config, error) {
 
 // Join asks a cluster to be let in.
 func (b Bootstrap) Join(ctx context.Context, o applet.JoinOptions) (applet.JoinResult, error) {
-	cfg, err := host.NewNodeConfig()
+	cfg, err := host.ReadConfig()
 	if err != nil {
 		return applet.JoinResult{}, err
 	}
 	before, _ := cluster.ReadIdentity(cfg.StateDir) // as in Init
 	ident, err := join(ctx, cfg, o, b.Version)
+	if err == nil {
+		err = host.ForgetSettings()
+	}
 	if err != nil {
 		return applet.JoinResult{}, err
 	}

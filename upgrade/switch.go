@@ -181,14 +181,15 @@ func installed(names ...string) bool {
 
 // finish lets the next node have its turn. If this daemon ends before, the next one does.
 func (a *Agent) finish(ctx context.Context, r record) {
-	done := "restart finished"
-	if r.Step != stepRestart {
-		done = "version switch finished"
+	switched := r.Step != stepRestart
+	if switched {
 		a.tellClients(ctx)
 	}
 	for range retry.Until(ctx, 50*time.Millisecond, time.Second) {
 		if r.Step = ""; ctx.Err() == nil && a.endTurn(ctx) == nil && r.write() == nil {
-			a.Log.Info(done, "op", "upgrade", "version", a.Version, "err", r.Error)
+			if switched {
+				a.Log.Info("version switch finished", "op", "upgrade", "version", a.Version, "err", r.Error)
+			}
 			return
 		}
 	}

@@ -46,7 +46,7 @@ func (a *Agent) takeTurn(ctx context.Context, drain bool) error {
 	if err != nil {
 		return err
 	} else if t.Node != 0 && t.Node != c.Self() {
-		return errno.New(errno.Exists, "", 0, "node %d is being upgraded or reloaded; wait until that finishes", t.Node)
+		return errno.New(errno.Exists, "", 0, "node %d is being upgraded or reloaded; try again later", t.Node)
 	}
 	t = api.UpgradeTurn{Node: c.Self(), Life: c.Incarnation(), Init: c.Members().Load().Init == c.Self()}
 	b, _ := json.Marshal(t) // plain data

@@ -136,11 +136,11 @@ func MarkStopped() error {
 	return nil
 }
 
-// NewNodeConfig returns the configuration for creating or joining a cluster, and forgets that of the former node.
-func NewNodeConfig() (config.Config, error) {
+// ReadConfig returns the Config of ReadSettings.
+func ReadConfig() (config.Config, error) {
 	s, err := ReadSettings()
-	if _, served := readActive(); served && err == nil {
-		err = os.Remove(activePath)
-	}
 	return s.Config, err
 }
+
+// ForgetSettings drops the configuration of the former node when the machine has got a new identity.
+func ForgetSettings() error { return os.RemoveAll(activePath) }

@@ -23,6 +23,7 @@ func codeBlocks(t *testing.T, page, language string) (code string) {
 // TestOutsidePrograms follows the manual: it installs the last commit from a git URL, builds a C and a Go program
 // outside the repository, and runs them in a cluster.
 func TestOutsidePrograms(t *testing.T) {
+	testkit.Long(t, "it builds and installs a clone")
 	t.Parallel()
 	testkit.NeedRoot(t, "it starts a lab")
 	dir := t.TempDir()
