@@ -136,7 +136,7 @@ func webSettings(c *harness.Cluster) {
 	for _, verb := range []string{"on", "off", "token", "logout"} {
 		c.ExpectStatus(nil, "setpriv --reuid 1 ssi web "+verb, 1, "^$", "only root may")
 	}
-	c.ExpectStatus(nil, "ssi web on --listen 80", 1, "^$", `listen: "80" is not HOST:PORT`)
+	c.ExpectStatus(nil, "ssi web on --listen 80000", 1, "^$", `listen: "80000": the port must be`)
 	c.ExpectStatus(nil, "ssi web on --name 'a b'", 1, "^$", `"a b" is not a host name`)
 	c.ExpectStatus(nil, "ssi web on --listen :1985", 1, "^$", "address already in use")
 	c.WaitMatch(1, "ssi status", "the web view: listen tcp :1985")
