@@ -173,7 +173,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 	for name in $$(find $(DESTDIR)$(PREFIX)/bin -lname /sbin/ssi ! -name ssi -printf '%f '); do \
 		ln -sfn ssi $(DESTDIR)$(SHARE)/bash-completion/completions/$$name; \
 		ln -sfn ssi.fish $(DESTDIR)$(SHARE)/fish/vendor_completions.d/$$name.fish; done
-	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json docs/web.png $(DESTDIR)$(SHARE)/doc/ssi/
+	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json docs/alerts.yml docs/web.png $(DESTDIR)$(SHARE)/doc/ssi/
 	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
 	chmod 0755 $(DESTDIR)/usr/sbin/umount.fuse.cfs
 	install -D -m 0644 libcluster/cluster.h $(DESTDIR)$(PREFIX)/include/cluster.h

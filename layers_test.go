@@ -16,7 +16,7 @@ internal/id internal/retry                           # the identifiers; backoff
 internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/proc internal/usock                         # a process in bytes; the sockets of unix(7)
 internal/api internal/call internal/config internal/expiry internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
-internal/ctxnode internal/gate internal/netconf internal/special   # whose /dev a process has; catches the system calls of programs; the network of this machine; sockets and fifos of CFS
+internal/ctxnode internal/gate internal/human internal/netconf internal/special   # whose /dev a process has; catches the system calls of programs; values as text; the network of this machine; sockets and fifos of CFS
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time
 cluster                                              # runs the core
@@ -39,6 +39,7 @@ cfs/storage                                          # moves, takeovers and mirr
 cfs                                                  # the root that machines share
 backup                                               # snapshots of a cluster
 upgrade/release monitor/support                      # packages of ssi, verified; a node's part of a support bundle
+monitor/health                                       # decides what is wrong with a cluster
 upgrade monitor                                      # replaces ssi on a node; what there is to see of a cluster
 web                                                  # the web view
 ipc/coherence                                        # which node may use a page

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/human"
 	"ssi/internal/proc"
 )
 
@@ -95,9 +96,9 @@ func cfsState(m api.CFSMount) string {
 	case !m.Ready && len(m.Sessions) > 0:
 		state = fmt.Sprintf("unmounted here, still used by nodes %v", m.Sessions)
 	case !m.Ready:
-		state = "not mounted" + prefixed(": ", m.Error)
+		state = "not mounted" + human.Prefixed(": ", m.Error)
 	case !m.Connected:
-		state = "not connected" + prefixed(": ", m.Error)
+		state = "not connected" + human.Prefixed(": ", m.Error)
 	case m.Server == nil:
 		state = "the server does not answer"
 	case m.Server.Recovering:
@@ -116,16 +117,7 @@ func cfsState(m api.CFSMount) string {
 }
 
 // shortBytes is bytes as ls -h has them.
-func shortBytes(bytes uint64) string {
-	if bytes < 1024 {
-		return strconv.FormatUint(bytes, 10)
-	}
-	n, units := float64(bytes)/1024, "KMGTPE"
-	for ; n >= 1024; n /= 1024 {
-		units = units[1:]
-	}
-	return fmt.Sprintf("%.1f%c", n, units[0])
-}
+func shortBytes(bytes uint64) string { return human.Bytes(bytes) }
 
 func cfsWho(env *Env) *cobra.Command {
 	cmd := &cobra.Command{

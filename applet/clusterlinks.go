@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ssi/internal/api"
+	"ssi/internal/human"
 )
 
 const (
@@ -33,7 +34,7 @@ func printLinks(w io.Writer, s *api.ClusterStatus, now time.Time) {
 		}
 		for _, l := range n.Machine.Links {
 			fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%d\t%d\t%s\n", n.Node, l.Name, l.State, speedText(l.Speed),
-				addrsText(l), l.Errors, l.Losses, orDash(linkText(l, now)))
+				addrsText(l), l.Errors, l.Losses, orDash(human.Link(l, now)))
 		}
 	}
 }
@@ -54,39 +55,6 @@ func addrsText(l api.LinkInfo) string {
 		all = append(all, a.String())
 	}
 	return orDash(strings.Join(all, ","))
-}
-
-// linkText is what a link is for, and what is wrong with it.
-func linkText(l api.LinkInfo, now time.Time) string {
-	var parts []string
-	if l.Interconnect {
-		parts = append(parts, "interconnect")
-	}
-	switch {
-	case l.Mode != "" && l.Active != "":
-		parts = append(parts, l.Mode+" over "+l.Active)
-	case l.Mode != "":
-		parts = append(parts, l.Mode)
-	case l.Master != "":
-		parts = append(parts, "member of "+l.Master)
-	case l.Kind == "vlan":
-		parts = append(parts, "VLAN")
-	}
-	if l.Dropped > 0 {
-		parts = append(parts, fmt.Sprintf("%d dropped", l.Dropped))
-	}
-	text := strings.Join(parts, ", ")
-	if l.Why == "" {
-		return text
-	}
-	if text != "" {
-		text += ": "
-	}
-	text += l.Why
-	if !l.Since.IsZero() {
-		text += fmt.Sprintf(" (for %s)", age(now.Sub(l.Since)))
-	}
-	return text
 }
 
 // printBoots prints how the machines of the nodes started, of those that told.

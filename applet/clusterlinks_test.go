@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ssi/internal/api"
+	"ssi/internal/human"
 )
 
 func TestLinkText(t *testing.T) {
@@ -18,7 +19,7 @@ func TestLinkText(t *testing.T) {
 		"asking for an address by DHCP":                            {Why: "asking for an address by DHCP"},
 		"interconnect, active-backup over eth1: it has no address": {Interconnect: true, Mode: "active-backup", Active: "eth1", Why: "it has no address"},
 	} {
-		if got := linkText(l, now); got != want {
+		if got := human.Link(l, now); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/errno"
+	"ssi/internal/human"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
@@ -32,7 +33,7 @@ func Call[R any](ctx context.Context, env *Env, method string, params any) (R, e
 	result, err := callOnce[R](ctx, env, method, params)
 	if errors.Is(err, api.ErrEnded) && slices.Contains([]string{api.MethodClusterStatus, api.MethodClusterHistory,
 		api.MethodRegistryGet, api.MethodRegistryList, api.ProcessLoads, api.ProcessWhere, api.MethodCFSStatus,
-		api.MethodPortList, api.MethodMachineList}, method) {
+		api.MethodPortList, api.MethodMachineList, api.MethodFacts}, method) {
 		return callOnce[R](ctx, env, method, params)
 	}
 	return result, err
@@ -164,18 +165,7 @@ func nodeArg(ctx context.Context, env *Env, arg string) (id.Node, error) {
 }
 
 // age prints a duration in at most two units: 3s, 2m05s, 4h07m, 12d03h.
-func age(d time.Duration) string {
-	d = max(d, 0).Truncate(time.Second)
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%ds", d/time.Second)
-	case d < time.Hour:
-		return fmt.Sprintf("%dm%02ds", d/time.Minute, d%time.Minute/time.Second)
-	case d < 24*time.Hour:
-		return fmt.Sprintf("%dh%02dm", d/time.Hour, d%time.Hour/time.Minute)
-	}
-	return fmt.Sprintf("%dd%02dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
-}
+func age(d time.Duration) string { return human.Age(d) }
 
 // stamp prints a moment; the same form everywhere, sortable.
 func stamp(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") }

@@ -25,10 +25,8 @@ changes nothing and needs no cluster. Run it as root for complete results.
 Results in the lab area matter only for ssi lab, and those in the storage area
 only for shared disks and mirrors.
 
---cluster checks all nodes instead. It reports the problems that ssi status shows,
-plus differing versions and kernels, expiring certificates, full disks, and too
-many voters in one rack. Findings are sorted by severity: critical, warning,
-notice.`,
+--cluster checks all nodes instead. It lists the problems and notices of ssi status
+with their severity: critical, warning or notice.`,
 		Example: `  ssi doctor
   ssi doctor --cluster
   ssi doctor --json | jq '.[] | select(.level != "ok")'`,

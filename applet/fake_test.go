@@ -70,6 +70,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 		return api.RejoinReply{Aside: "/var/lib/ssi/raft.old"}, d.note(api.MethodClusterRejoin, p)
 	})
 	handle(d, api.ProcessLoads, func(api.ListLoads) (any, error) { return d.loads(), nil })
+	handle(d, api.MethodFacts, func(struct{}) (any, error) { return api.Facts{}, nil })
 	handle(d, api.MethodRegistryGet, d.get)
 	handle(d, api.MethodRegistryList, d.list)
 	handle(d, api.MethodRegistryPut, func(p api.RegistryPutParams) (any, error) { return d.put(p.Key, p.Value, p.Lease) })

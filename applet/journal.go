@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ssi/internal/errno"
+	"ssi/internal/id"
 )
 
 const (
@@ -30,6 +30,7 @@ type journalFlags struct {
 	bools   map[string]*bool
 	lines   int
 	follow  bool
+	node    string // the only node to show, if set
 }
 
 func (o *journalFlags) flags(cmd *cobra.Command) {
@@ -79,9 +80,10 @@ func newJournal(env *Env) *cobra.Command {
 	var o journalFlags
 	cmd := &cobra.Command{
 		Use: "journal [OPTION…] [FIELD=VALUE…]",
-		Long: `journal merges the journals of all UP nodes in time order. Each line names its
-node. The options are passed to journalctl, which runs on every node with the
-user's permissions.`,
+		Long: `journal merges the journals of all nodes in time order. Each line names its node.
+The options are passed to journalctl, which runs on every node with the user's
+permissions. The journal of a node that is not UP is read from the shared root; if
+it is not there, a message says that the node is omitted.`,
 		Example: `  ssi journal -u redis-server -S yesterday
   ssi journal -f -p warning
   ssi journal -n 20 _UID=1000`,
@@ -101,18 +103,15 @@ user's permissions.`,
 		},
 	}
 	o.flags(cmd)
+	cmd.Flags().StringVar(&o.node, "node", "", "show only entries of `NODE`")
 	return Manual(cmd, exitFan, "ssi-service(1)", "onall(1)")
 }
 
 // run has every node send its entries and prints them.
 func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, asJSON bool) error {
-	s, err := Status(ctx, env)
+	nodes, reader, err := o.sources(ctx, env)
 	if err != nil {
 		return err
-	}
-	nodes := upNodes(s)
-	if len(nodes) == 0 {
-		return errno.New(errno.Unavailable, "", 0, "no node is UP; see `cluster`")
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -123,7 +122,8 @@ func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, a
 	var wg sync.WaitGroup
 	var ends []end
 	wg.Go(func() {
-		ends = runOn(ctx, env, "journal", nodes, argv, func(i int) io.WriteCloser {
+		command := func(i int) (id.Node, []string) { return journalCommand(nodes[i], reader, argv) }
+		ends = runEach(ctx, env, "journal", nodes, command, func(i int) io.WriteCloser {
 			return &entryWriter{ctx: ctx, node: nodes[i].Name, to: lines[i]}
 		})
 	})

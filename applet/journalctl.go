@@ -78,10 +78,10 @@ func parseJournalctl(args []string) *journalQuestion {
 	return q
 }
 
-// amongOthers reports whether this machine is a node that reaches others.
+// amongOthers reports whether this machine is a working node of a cluster with other nodes.
 func amongOthers(ctx context.Context, env *Env) bool {
 	s, err := Status(ctx, env)
-	return err == nil && s.Serving && len(upNodes(s)) > 1
+	return err == nil && s.Serving && len(s.Nodes) > 1 && len(upNodes(s)) > 0
 }
 
 // startPager starts the user's, as journalctl(1) would; nil: there is none. wait ends its input, and waits until the

@@ -15,6 +15,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/id"
 	"ssi/internal/retry"
 )
 
@@ -192,6 +193,12 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 // is closed at its end. What it says on standard error is said here, with the name of its node.
 func runOn(ctx context.Context, env *Env, name string, nodes []api.NodeInfo, argv []string,
 	out func(i int) io.WriteCloser) []end {
+	return runEach(ctx, env, name, nodes, func(i int) (id.Node, []string) { return nodes[i].Node, argv }, out)
+}
+
+// runEach is like runOn, but command chooses the program for each node, and where it runs.
+func runEach(ctx context.Context, env *Env, name string, nodes []api.NodeInfo,
+	command func(i int) (id.Node, []string), out func(i int) io.WriteCloser) []end {
 	said, ends := newStreams(), make([]end, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
@@ -199,7 +206,8 @@ func runOn(ctx context.Context, env *Env, name string, nodes []api.NodeInfo, arg
 			to := out(i)
 			defer func() { _ = to.Close() }()
 			errs := &lineWriter{by: &writer{s: said, prefix: n.Name + ": "}, w: env.Stderr}
-			req := ExecRequest{Name: name, Node: n.Node, Argv: argv, Stdout: to, Stderr: errs}
+			req := ExecRequest{Name: name, Stdout: to, Stderr: errs}
+			req.Node, req.Argv = command(i)
 			status, err := env.Exec(ctx, req)
 			errs.flush()
 			ends[i] = endOn(n, &req, status, err)

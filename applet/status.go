@@ -8,7 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/human"
 	"ssi/internal/id"
+	"ssi/monitor/health"
 )
 
 // statusReport is what `ssi status --json` prints.
@@ -21,6 +23,16 @@ type statusReport struct {
 	Nodes    int        `json:"nodes"`
 	Loads    []api.Load `json:"loads"` // of the nodes that are UP
 	Problems []Problem  `json:"problems"`
+	Notices  []Problem  `json:"notices,omitempty"` // they do not affect the exit status
+}
+
+// Problem is a [health.Finding] in the JSON output of commands.
+type Problem struct {
+	Level health.Level `json:"level"`
+	Check health.Check `json:"check"`
+	Node  id.Node      `json:"node,omitempty"`
+	What  string       `json:"what"`
+	Todo  string       `json:"todo,omitempty"`
 }
 
 func newStatus(env *Env) *cobra.Command {
@@ -28,21 +40,26 @@ func newStatus(env *Env) *cobra.Command {
 		Use: "status",
 		Long: `status queries all nodes and prints a cluster summary, the load of each node, and
 every problem with advice on fixing it. Problems include nodes that are down,
-missing voters, clock and link faults, and machines waiting for approval. The exit
-status is 0 if there are no problems.`,
+failed services, full disks, and clock and network faults. They are the same as in
+ssi doctor --cluster, the metrics and the web view. Notices need no action now, and
+do not affect the exit status.`,
 		Example: `  ssi status
   ssi status --json | jq -r '.problems[].what'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := MeasuredStatus(cmd.Context(), env)
+			snapshot, err := examine(cmd.Context(), env)
 			if err != nil {
 				return err
 			}
-			loads, err := Call[api.Loads](cmd.Context(), env, api.ProcessLoads, api.ListLoads{})
-			if err != nil {
-				loads.Loads = nil // a fenced node asks nobody: its status says why
+			s := snapshot.Status
+			r := statusReport{Cluster: s.Name, ID: s.ID, Self: s.Self, Init: s.InitNode, Loads: snapshot.Loads.Loads,
+				Problems: []Problem{}}
+			for _, f := range snapshot.Findings(env.Now()) {
+				if f.Level == health.Notice {
+					r.Notices = append(r.Notices, Problem(f))
+				} else {
+					r.Problems = append(r.Problems, Problem(f))
+				}
 			}
-			r := statusReport{Cluster: s.Name, ID: s.ID, Self: s.Self, Init: s.InitNode, Loads: loads.Loads,
-				Problems: problems(s, loads, env.Now())}
 			for _, n := range s.Nodes {
 				if n.Role == api.RoleWitness {
 					continue
@@ -80,8 +97,8 @@ func printStatus(w io.Writer, s *api.ClusterStatus, r statusReport) {
 	fmt.Fprintln(w, "NODE\tLOAD\tCPUS\tTASKS\tMEMORY FREE\tRUNS FOR")
 	for _, l := range r.Loads {
 		if l.Error == "" {
-			fmt.Fprintf(w, "%s\t%d%%\t%d\t%d\t%s\t%s\n", name(l.Node), l.Value, l.CPUs, l.Tasks, freeText(l),
-				age(time.Duration(l.Uptime)*time.Millisecond))
+			fmt.Fprintf(w, "%s\t%d%%\t%d\t%d\t%s\t%s\n", name(l.Node), l.Value, l.CPUs, l.Tasks,
+				human.FreeMemory(l), age(time.Duration(l.Uptime)*time.Millisecond))
 		}
 	}
 	if len(r.Loads) > 0 {
@@ -89,22 +106,16 @@ func printStatus(w io.Writer, s *api.ClusterStatus, r statusReport) {
 	}
 	if len(r.Problems) == 0 {
 		fmt.Fprintln(w, "Nothing is wrong.")
-		return
 	}
-	fmt.Fprintf(w, "What is wrong (%d):\n", len(r.Problems))
-	for _, p := range r.Problems {
-		text := "  " + p.What
-		if p.Todo != "" {
-			text += "\n      " + p.Todo
-		}
-		fmt.Fprintln(w, text)
-	}
+	printProblems(w, "What is wrong", r.Problems)
+	printProblems(w, "\nNotices", r.Notices)
 }
 
-// freeText is the memory that programs can still get, and its share.
-func freeText(l api.Load) string {
-	if l.MemTotal == 0 {
-		return "-"
+func printProblems(w io.Writer, title string, problems []Problem) {
+	if len(problems) > 0 {
+		fmt.Fprintf(w, "%s (%d):\n", title, len(problems))
 	}
-	return fmt.Sprintf("%.1f GiB (%d%%)", float64(l.MemAvailable)/(1<<30), 100*l.MemAvailable/l.MemTotal)
+	for _, p := range problems {
+		fmt.Fprintf(w, "  %s%s\n", printable(p.What), human.Prefixed("\n      ", printable(p.Todo)))
+	}
 }

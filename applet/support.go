@@ -22,6 +22,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/whole"
+	"ssi/monitor/health"
 	"ssi/monitor/support"
 )
 
@@ -89,8 +90,8 @@ func (b *bundle) write(ctx context.Context, w io.Writer) error {
 	return cmp.Or(b.err, b.tar.Close(), z.Close())
 }
 
-func (b *bundle) addCluster(ctx context.Context, s examination) {
-	all := map[string]any{"status": s.Status, "loads": s.Loads, "nodes": s.Facts, "findings": s.findings(b.env.Now())}
+func (b *bundle) addCluster(ctx context.Context, s health.Snapshot) {
+	all := map[string]any{"status": s.Status, "loads": s.Loads, "nodes": s.Facts, "findings": s.Findings(b.env.Now())}
 	for name, method := range map[string]string{"history": api.MethodClusterHistory, "ports": api.MethodPortList} {
 		var err error
 		if all[name], err = Call[json.RawMessage](ctx, b.env, method, struct{}{}); err != nil {

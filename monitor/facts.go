@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -21,14 +22,31 @@ func (m *Monitor) facts(ctx context.Context, _ struct{}) (all api.Facts, _ error
 		}
 		all.Nodes = append(all.Nodes, a.Reply)
 	}
+	all.Failures = m.watchServices().Failures
 	return all, nil
 }
 
 func (m *Monitor) ownFacts(ctx context.Context, _ struct{}) (api.NodeFacts, error) {
+	program := m.c.Program()
+
+	ctx, cancel := context.WithTimeout(ctx, askTime*2/3) // the reply must arrive within askTime
+	defer cancel()
 	var uts unix.Utsname
 	err := unix.Uname(&uts)
-	return api.NodeFacts{Program: m.c.Program(), Kernel: unix.ByteSliceToString(uts.Release[:]), Rack: m.c.Rack,
-		Time: m.c.Status().Time, Certificates: m.c.Certificates(), Disks: m.disks(), CFS: m.cfs(ctx)}, err
+	f := api.NodeFacts{Program: program, Kernel: unix.ByteSliceToString(uts.Release[:]), Rack: m.c.Rack,
+		Time: m.c.Status().Time, Certificates: m.c.Certificates(), Lossy: m.paths.lossy()}
+	var wg sync.WaitGroup
+	wg.Go(func() { f.CFS = m.cfs(ctx) })
+	wg.Go(func() { f.Unreachable = m.probe(ctx) })
+	wg.Go(func() {
+		var err error
+		if f.Services, err = m.c.Services(ctx); err != nil {
+			f.ServicesError = err.Error()
+		}
+	})
+	f.Disks = m.disks()
+	wg.Wait()
+	return f, err
 }
 
 // cfs is the mounts of this node, with their servers where those are here.

@@ -51,8 +51,8 @@ func (h *history) get(context.Context, struct{}) (History, error) {
 	return h.now, nil
 }
 
-// Run takes the samples until ctx ends.
-func (m *Monitor) Run(ctx context.Context) error {
+// recordHistory takes the samples until ctx ends.
+func (m *Monitor) recordHistory(ctx context.Context) {
 	var h History
 	b, _ := os.ReadFile(historyFile) // else it begins now
 	_ = json.Unmarshal(b, &h)
@@ -73,5 +73,4 @@ func (m *Monitor) Run(ctx context.Context) error {
 		_ = os.WriteFile(historyFile, b, 0o644)
 		pause = time.Until(time.Now().Truncate(period).Add(period + time.Second))
 	}
-	return nil
 }

@@ -4,15 +4,18 @@ import (
 	"context"
 	"io"
 	"sync"
+	"time"
 
 	"ssi/internal/api"
+	"ssi/monitor/health"
 )
 
 // scrape is all that metrics are made of.
 type scrape struct {
 	Overview
-	loads api.Loads
-	facts api.Facts
+	loads    api.Loads
+	facts    api.Facts
+	findings []health.Finding
 }
 
 // Metrics writes those of the whole cluster in the text format of Prometheus. Nodes that do not answer are left out.
@@ -20,21 +23,25 @@ func (m *Monitor) Metrics(ctx context.Context, w io.Writer) error {
 	var s scrape
 	var wg sync.WaitGroup
 	wg.Go(func() { s.Overview = m.Overview(ctx) })
-	wg.Go(func() { s.loads, _ = ask[api.Loads](ctx, api.ProcessLoads, nil) }) // a fenced node has none
-	wg.Go(func() { s.facts, _ = m.facts(ctx, struct{}{}) })
-	measured, err := ask[*api.ClusterStatus](ctx, api.MethodClusterStatus, api.StatusParams{Measure: true})
+	snapshot, err := m.Snapshot(ctx)
 	if wg.Wait(); err != nil {
 		return err
 	}
-	s.Status = measured
+	s.Status, s.loads, s.facts = snapshot.Status, snapshot.Loads, snapshot.Facts
+	s.findings = snapshot.Findings(time.Now())
 	return s.write(w)
 }
 
 func (s scrape) write(w io.Writer) error {
 	all := newSeries().with("cluster", s.Status.Name)
 	clusterMetrics(all, s.Status)
+	healthMetrics(all, s.findings)
+	// A fenced node omits its outdated view of the cluster, because queries take the maximum over all scraped nodes.
+	current := s.Status.Serving
 	for _, n := range s.Status.Nodes {
-		memberMetrics(all.with("node", n.Node), n)
+		if current || n.Node == s.Status.Self {
+			memberMetrics(all.with("node", n.Node), n, current)
+		}
 	}
 	for _, l := range s.loads.Loads {
 		if l.Error == "" {
@@ -44,10 +51,27 @@ func (s scrape) write(w io.Writer) error {
 	for _, f := range s.facts.Nodes {
 		factMetrics(all.with("node", f.Node), f)
 	}
-	storageMetrics(all, s.Storage)
-	serviceMetrics(all, s.Services)
-	portMetrics(all, s.Ports)
+	if current {
+		storageMetrics(all, s.Storage)
+		serviceMetrics(all, s.Services)
+		portMetrics(all, s.Ports)
+	}
 	return all.write(w)
+}
+
+func healthMetrics(s series, findings []health.Finding) {
+	levels, groups := map[health.Level]int{}, map[health.Finding]int{}
+	for _, f := range findings {
+		levels[f.Level]++
+		groups[health.Finding{Level: f.Level, Check: f.Check, Node: f.Node}]++
+	}
+	for _, level := range health.Levels() {
+		add(s.with("level", level), "health_findings", levels[level], "Findings of ssi status at this level.")
+	}
+	for f, count := range groups {
+		add(s.with("level", f.Level).with("check", f.Check).with("node", f.Node), "health_check_findings", count,
+			"Findings of ssi status by check and node; absent if there are none. Node 0 is the cluster.")
+	}
 }
 
 func clusterMetrics(s series, c *api.ClusterStatus) {
@@ -60,12 +84,13 @@ func clusterMetrics(s series, c *api.ClusterStatus) {
 	add(s, "cluster_booting_machines", len(c.Booting), "Machines that are booting or waiting for approval.")
 }
 
-func memberMetrics(s series, n api.NodeInfo) {
+func memberMetrics(s series, n api.NodeInfo, current bool) {
 	add(s.with("name", n.Name).with("address", n.Addr).with("role", n.Role), "node_info", 1,
 		"Node name, address and consensus role.")
-	add(s, "node_up", one(n.State == api.Up), "Whether the node is UP.")
+	add(s, "node_up", one(current && n.State == api.Up), "Whether the node is UP.")
 	for _, state := range api.States() {
-		add(s.with("state", state), "node_state", one(n.State == state), "Whether the node is in this state.")
+		add(s.with("state", state), "node_state", one(current && n.State == state),
+			"Whether the node is in this state.")
 	}
 	add(s, "node_transition_timestamp_seconds", n.Since.Unix(), "Time of the node's last state change.")
 	if n.ClockOffset != nil {

@@ -3,12 +3,18 @@ package monitor
 import (
 	"context"
 	"net/netip"
+	"sync"
+	"time"
 
 	"ssi/cluster"
 	"ssi/cluster/ics"
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
+
+// watchInterval is the time between two samples of the packet loss and the placed services.
+const watchInterval = 2 * time.Second
 
 // Config is what other parts of a node know. The functions must be quick.
 type Config struct {
@@ -26,8 +32,9 @@ type Config struct {
 	Served func() map[string]string
 
 	// These may take their time.
-	CFS     func(ctx context.Context, servers bool) (api.CFSStatus, error)
-	Support func(context.Context) map[string]string // the files of this node for a bundle
+	CFS      func(ctx context.Context, servers bool) (api.CFSStatus, error)
+	Services func(context.Context) ([]api.ServiceStatus, error)
+	Support  func(context.Context) map[string]string // the files of this node for a bundle
 }
 
 // Monitor is the part of a node daemon.
@@ -36,6 +43,8 @@ type Monitor struct {
 	c       Config
 	census  census
 	history history
+	paths   paths
+	events  serviceLog
 }
 
 // New answers the local socket and other nodes.
@@ -47,6 +56,7 @@ func New(c Config, local *api.Server) *Monitor {
 	t.Handle(methodMigrate, ics.JSON(func(ctx context.Context, p api.MigrateProcess) (api.Migration, error) {
 		return ask[api.Migration](ctx, api.ProcessMigrate, p)
 	}))
+	t.Handle(methodPing, ics.JSON(func(context.Context, struct{}) (struct{}, error) { return struct{}{}, nil }))
 	t.Handle(api.MethodFacts, ics.JSON(m.ownFacts))
 	local.Handle(api.MethodFacts, api.Limited(false, api.Answers(m.facts)))
 	t.Handle(api.MethodSupport, ics.JSON(func(ctx context.Context, _ struct{}) (api.SupportFiles, error) {
@@ -57,6 +67,18 @@ func New(c Config, local *api.Server) *Monitor {
 			return ics.CallJSON[api.SupportFiles](ctx, t, p.Node, api.MethodSupport, nil)
 		})))
 	return m
+}
+
+// Run samples the load, the packet loss and the placed services until ctx ends.
+func (m *Monitor) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.recordHistory(ctx) })
+	for retry.Pause(ctx, watchInterval) == nil {
+		m.paths.record(m.Transport.TakeTraffic())
+		m.watchServices()
+	}
+	return nil
 }
 
 // ask calls a method of this daemon.

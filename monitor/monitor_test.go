@@ -11,6 +11,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/monitor/health"
 )
 
 func TestHistory(t *testing.T) {
@@ -57,14 +58,16 @@ func TestChoose(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	s := scrape{
 		Overview: Overview{
-			Status: &api.ClusterStatus{Name: "c", Nodes: []api.NodeInfo{{Node: 1, State: api.Down,
+			Status: &api.ClusterStatus{Name: "c", Serving: true, Nodes: []api.NodeInfo{{Node: 1, State: api.Down,
 				ClockOffset: new(time.Second / 2), Machine: &api.MachineReport{Links: []api.LinkInfo{{Name: "e", Speed: 8}}}}}},
-			Storage:  Storage{Mirrors: []api.Mirror{{Dir: "/\"}\n\xff", Outdated: 2, Legs: [2]api.MirrorLeg{{Node: 1}, {Node: 2}}}}},
-			Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}, Held: map[string][]id.Node{"db": {1}}},
-			Ports:    Ports{PortList: api.PortList{Servers: []api.PortServer{{}}}},
+			Storage: Storage{Mirrors: []api.Mirror{{Dir: "/\"}\n\xff", Outdated: 2, Legs: [2]api.MirrorLeg{{Node: 1}, {Node: 2}}}}},
+			Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}, Held: map[string][]id.Node{"db": {1}},
+				Failures: []api.ServiceFailure{{}}},
+			Ports: Ports{PortList: api.PortList{Servers: []api.PortServer{{}}}},
 		},
-		loads: api.Loads{Loads: []api.Load{{Node: 1, Value: 150}}},
-		facts: api.Facts{Nodes: []api.NodeFacts{{Node: 1, Disks: []api.DiskUse{{}}, CFS: []api.CFSMount{{}}}, {Node: 2, Error: "no"}}},
+		findings: []health.Finding{{Level: health.Warning, Check: health.Node, Node: 1}},
+		loads:    api.Loads{Loads: []api.Load{{Node: 1, Value: 150}}},
+		facts:    api.Facts{Nodes: []api.NodeFacts{{Node: 1, Disks: []api.DiskUse{{}}, CFS: []api.CFSMount{{}}}, {Node: 2, Error: "no"}}},
 	}
 	var b strings.Builder
 	testkit.Must(t, s.write(&b))
@@ -72,7 +75,7 @@ func TestMetrics(t *testing.T) {
 		`ssi_node_clock_offset_seconds{cluster="c",node="1"} 0.5`, `ssi_link_speed_bytes{cluster="c",node="1",link="e"} 1e+06`,
 		`ssi_mirror_leg_good{cluster="c",dir="/\"}\n` + "\uFFFD" + `",node="2"} 0`, `ssi_node_answers{cluster="c",node="2"} 0`,
 		`ssi_service_nodes{cluster="c",service="db"} 1`, "# TYPE ssi_cfs_hits_total counter"}
-	for _, doc := range []string{"grafana.json", "web.md"} {
+	for _, doc := range []string{"grafana.json", "web.md", "alerts.yml"} {
 		text, err := os.ReadFile("../docs/" + doc)
 		testkit.Must(t, err)
 		for _, name := range regexp.MustCompile(`ssi_\w+[a-z]\b`).FindAllString(string(text), -1) {

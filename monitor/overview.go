@@ -17,6 +17,8 @@ type Overview struct {
 	Storage  Storage
 	Services api.ServiceState
 	Ports    Ports
+
+	ServiceEvents []ServiceEvent
 }
 
 // Storage is what `ssi mounts` shows.
@@ -36,8 +38,7 @@ type Ports struct {
 // Overview makes one. What cannot be read is left out: its command says why.
 func (m *Monitor) Overview(ctx context.Context) Overview {
 	o, view := Overview{Status: m.c.Status()}, m.c.Cluster.Registry().Stale()
-	for key, into := range map[string]any{api.KeyRoot: &o.Storage.Root, api.KeyMounts: &o.Storage.Mounts,
-		api.KeyServices: &o.Services} {
+	for key, into := range map[string]any{api.KeyRoot: &o.Storage.Root, api.KeyMounts: &o.Storage.Mounts} {
 		if e, err := view.Get(key); err == nil {
 			_ = json.Unmarshal(e.Value, into)
 		}
@@ -48,7 +49,8 @@ func (m *Monitor) Overview(ctx context.Context) Overview {
 	for i := range o.Storage.Mounts {
 		o.Storage.Mounts[i].Options = nil
 	}
-	o.Services.Own = nil
+	o.Services = m.watchServices()
+	o.Services.Own, o.ServiceEvents = nil, m.events.get()
 	mirrors, _, _ := view.List(api.KeyMirrors, maxMirrors, "")
 	o.Storage.Mirrors = make([]api.Mirror, len(mirrors))
 	for i, e := range mirrors {

@@ -16,6 +16,7 @@ const (
 	MethodCard    = "ssi.monitor.Card"    // CardParams → Card
 	MethodHistory = "ssi.monitor.History" // nothing → History
 	methodMigrate = "ssi.monitor.Migrate" // api.MigrateProcess → api.Migration
+	methodPing    = "ssi.monitor.Ping"    // nothing → nothing
 )
 
 const askTime = 3 * time.Second

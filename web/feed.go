@@ -85,7 +85,7 @@ func (f *feed) refresh(ctx context.Context, now time.Time) {
 	f.at, f.answers = now, map[uint64]body{}
 	o := f.source.Overview(ctx)
 	for name, v := range map[string]any{"cluster": o.Status, "storage": o.Storage, "services": o.Services,
-		"ports": o.Ports} {
+		"ports": o.Ports, "service_events": o.ServiceEvents} {
 		f.set(name, encode(v))
 	}
 	if o.Status.Transition != f.epoch {

@@ -16,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/monitor"
+	"ssi/monitor/health"
 )
 
 //go:embed page/*.html page/*.css page/*.js page/*.svg page/lib/*.js page/lib/LICENSE
@@ -37,6 +38,8 @@ type Source interface {
 	Histories(context.Context, []id.Node) []monitor.Raw
 	Migrate(ctx context.Context, from id.Node, move api.MigrateProcess) (api.Migration, error)
 	Metrics(context.Context, io.Writer) error
+	Snapshot(context.Context) (health.Snapshot, error)
+	Command(ctx context.Context, n id.Node, argv ...string) (string, error)
 }
 
 type handler struct {
@@ -46,12 +49,15 @@ type handler struct {
 	secrets func() secrets
 	now     func() time.Time
 
-	feed              *feed
-	searches, scrapes queue
+	feed     *feed
+	reports  healthCache
+	commands chan struct{} // one element for each running command
+
+	searches, scrapes, lookups queue
 }
 
 func (h *handler) routes() http.Handler {
-	h.feed = newFeed(h.source)
+	h.feed, h.commands = newFeed(h.source), make(chan struct{}, maxCommands)
 	files, _ := fs.Sub(page, "page") // it is there
 	mux := http.NewServeMux()
 	mux.Handle("GET /", http.FileServerFS(files))
@@ -59,6 +65,9 @@ func (h *handler) routes() http.Handler {
 	mux.Handle("GET /api/state", h.forViewers(h.state))
 	mux.Handle("GET /api/search", h.forViewers(h.search))
 	mux.Handle("POST /api/migrate", h.forViewers(h.migrate))
+	mux.Handle("GET /api/health", h.forViewers(h.health))
+	mux.Handle("GET /api/users", h.forViewers(h.users))
+	mux.Handle("POST /api/command/{action}", h.forViewers(h.command))
 	mux.HandleFunc("GET /metrics", h.metrics)
 	guarded := http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxRequest)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -114,7 +123,7 @@ func (h *handler) search(w http.ResponseWriter, r *http.Request, _ session) {
 	found.send(w, r, typeJSON)
 }
 
-// queue makes bodies for which all nodes are asked, one at a time.
+// queue makes expensive bodies, one at a time.
 type queue struct {
 	mu     sync.Mutex
 	packer packer

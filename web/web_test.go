@@ -20,6 +20,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/monitor"
+	"ssi/monitor/health"
 )
 
 // site is what the largest cluster knows without asking its nodes.
@@ -37,6 +38,14 @@ func (site) Overview(context.Context) monitor.Overview {
 func (site) Events(context.Context) []api.Transition { return nil }
 
 func (site) Metrics(context.Context, io.Writer) error { return nil }
+
+func (s site) Snapshot(ctx context.Context) (health.Snapshot, error) {
+	return health.Snapshot{Status: s.Overview(ctx).Status}, nil
+}
+
+func (site) Command(_ context.Context, n id.Node, argv ...string) (string, error) {
+	return fmt.Sprint(n, argv), nil
+}
 
 // counting has nodes whose cards say how many were made.
 type counting struct {
@@ -64,7 +73,7 @@ func TestWhoMay(t *testing.T) {
 	h := &handler{source: source, log: slog.New(slog.DiscardHandler), links: &links{},
 		secrets: func() secrets { return keys }, now: func() time.Time { return now }}
 	routes := h.routes()
-	ask := func(want int, request, token, body string, origin ...string) (answer struct{ Token string }) {
+	ask := func(want int, request, token, body string, origin ...string) (answer struct{ Token, Output string }) {
 		t.Helper()
 		method, path, _ := strings.Cut(request, " ")
 		r, w := httptest.NewRequest(method, path, strings.NewReader(body)), httptest.NewRecorder()
@@ -89,7 +98,8 @@ func TestWhoMay(t *testing.T) {
 		ask(401, login, "", wrong)
 	}
 	for _, token := range []string{"", keys.Metrics, strings.Replace(user, "false", "true", 1), root + "0"} {
-		for _, request := range []string{"GET /api/state", "GET /api/search", migrate} {
+		for _, request := range []string{"GET /api/state", "GET /api/search", "GET /api/health", "GET /api/users",
+			"POST /api/command/logs", migrate} {
 			ask(401, request, token, move)
 		}
 	}
@@ -102,6 +112,26 @@ func TestWhoMay(t *testing.T) {
 	if ask(200, migrate, root, move); source.moves != 1 {
 		t.Errorf("%d moves", source.moves)
 	}
+	ask(200, "GET /api/health", user, "")
+	ask(200, "GET /api/users?uids=0,33", user, "")
+	ask(400, "GET /api/users?uids=--help", user, "")
+	const service = `{"service":"db@a-1","node":2}`
+	for action, want := range map[string]string{
+		"restart": "2 [systemctl restart db@a-1.service]",
+		"move":    "2 [/sbin/ssi service move db@a-1 2]",
+		"logs":    "0 [/sbin/ssi journal --lines 200 --unit db@a-1.service --node 2]",
+	} {
+		request := "POST /api/command/" + action
+		ask(403, request, user, service)
+		for _, wrong := range []string{"", `{"service":"--all","node":2}`, `{"service":"a*","node":2}`, `{"service":"a","node":999}`} {
+			ask(400, request, root, wrong)
+		}
+		if got := ask(200, request, root, service).Output; got != want {
+			t.Errorf("%s ran %s, want %s", action, got, want)
+		}
+	}
+	ask(400, "POST /api/command/stop", root, service)
+	ask(400, "POST /api/command/restart", root, `{"node":2}`)
 	ask(401, "GET /metrics", root, "")
 	ask(200, "GET /metrics", keys.Metrics, "")
 

@@ -38,6 +38,8 @@ type conn struct {
 	control bool        // exempt from fencing, or sees to that by itself
 	calls   *serverConn // of a connection that this node serves calls on
 
+	counted Traffic // the totals at the last TakeTraffic, which alone uses them
+
 	survives bool // see SurviveOutages; Transport.mu
 
 	incarnation atomic.Uint64 // of the peer, from its hello; 0: not known yet

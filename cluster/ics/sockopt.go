@@ -62,14 +62,19 @@ func tune(c net.Conn, proto string, lim Limits) {
 // disableTimeout keeps TCP from giving up on a silent peer. TCP_USER_TIMEOUT overrides the limits on both
 // retransmissions and keepalive probes (tcp(7)); its maximum is 24 days.
 func (c *conn) disableTimeout() {
+	c.withSocket(func(fd int) error {
+		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, math.MaxInt32)
+	})
+}
+
+// withSocket calls f with the descriptor of c. It ignores errors, which mean that c is closed or local.
+func (c *conn) withSocket(f func(fd int) error) {
 	socket := c.raw
 	if d := c.direct.Load(); d != nil {
 		socket = d
 	}
 	if tcp, ok := socket.(syscall.Conn); ok {
-		_ = sys.Control(tcp, func(fd int) error { // fails if c is closed or local
-			return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, math.MaxInt32)
-		})
+		_ = sys.Control(tcp, f)
 	}
 }
 

@@ -14,7 +14,8 @@ const (
 
 // Facts is those of all nodes that work, in the order of their numbers.
 type Facts struct {
-	Nodes []NodeFacts `json:"nodes"`
+	Nodes    []NodeFacts      `json:"nodes"`
+	Failures []ServiceFailure `json:"failures,omitempty"` // as in ServiceState
 }
 
 // NodeFacts is what a node knows of itself beside its NodeInfo and Load. If Error is set, only Node and Earlier are
@@ -31,6 +32,18 @@ type NodeFacts struct {
 	Certificates []Certificate `json:"certificates,omitempty"`
 	Disks        []DiskUse     `json:"disks,omitempty"`
 	CFS          []CFSMount    `json:"cfs,omitempty"`
+
+	Unreachable   []id.Node       `json:"unreachable,omitempty"`    // members that did not answer this node
+	Lossy         []id.Node       `json:"lossy,omitempty"`          // peers to which it keeps losing packets
+	Services      []ServiceStatus `json:"services,omitzero"`        // placed or failed ones; nil if unknown
+	ServicesError string          `json:"services_error,omitempty"` // why Services is unknown
+}
+
+// ServiceStatus is the state of a service on one node.
+type ServiceStatus struct {
+	Name      string `json:"name"`
+	Active    string `json:"active"`              // systemd's ActiveState
+	Monitored bool   `json:"monitored,omitempty"` // the cluster recovers it and reports its failures
 }
 
 // Certificate is one that a node presents.

@@ -13,7 +13,6 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
-	"ssi/internal/vmtest"
 	"ssi/test/harness"
 )
 
@@ -37,14 +36,6 @@ func TestWebView(t *testing.T) {
 	} else {
 		browse(startWeb(t), "test")
 	}
-}
-
-// TestWebServices: the page follows the services of a real systemd.
-func TestWebServices(t *testing.T) {
-	c := harness.StartServices(t, 2, vmtest.Services, harness.AddNapService(t), harness.WithProfile("wan"))
-	c.WaitSystemd(2)
-	c.Script(1, "ssi web on; systemctl enable nap; ssi service place nap any")
-	browse(c, "services")
 }
 
 // browse runs a function of web/testdata/browser.js.
@@ -89,7 +80,12 @@ func metrics(c *harness.Cluster) {
 	c.NeedProgram("prometheus")
 	c.WaitOutput(1, scrape+"https://10.85.0.3:1986/metrics", `ssi_cfs_server_locks{cluster="`+c.Name+`",node="1",dir="/srv/<img`)
 	c.Expect(nil, scrape+"https://10.85.0.1:1986/metrics | promtool check metrics", "^$")
+	rules, err := os.ReadFile("../docs/alerts.yml")
+	testkit.Must(c.T, err)
+	c.RunLogin(1, string(rules), "tee", "/run/alerts.yml")
 	c.StartJob(1, "prometheus", `cd /run; cat >prometheus.yml <<E
+rule_files: [alerts.yml]
+global: {evaluation_interval: 3s}
 scrape_configs:
   - {job_name: ssi, scheme: https, scrape_interval: 3s, tls_config: {ca_file: ca.pem}, authorization: {credentials_file: token},
      static_configs: [targets: ["10.85.0.1:1986", "10.85.0.3:1986"]]}
@@ -121,6 +117,10 @@ prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-ad
 			c.WaitMatch(1, query(target.Expr), want)
 		}
 	}
+	c.Script(1, "clusternode_setstate 3 SHUTDOWN")
+	c.WaitMatch(1, query(`ALERTS{alertname="SSIWarning",check="node",node="3"}`), `"value":`)
+	c.Script(1, "clusternode_setstate 3 UP")
+	c.WaitMatch(1, query("absent(ALERTS)"), `"value":`)
 	c.ExpectStatus(nil, "ssi web token --new >/dev/null; "+scrape+"https://10.85.0.1:1986/metrics", 22, "^$", "^$")
 }
 

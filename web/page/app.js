@@ -1,20 +1,24 @@
 // The page: it follows the cluster, and puts the sections together.
 import { Component, h, render } from "./lib/preact.js";
-import { follow, login, logout, migrate, Refusal, session } from "./client.js";
+import { checkHealth, follow, login, logout, Refusal, session } from "./client.js";
 import { graphs } from "./graphs.js";
-import { events, mounts, ports, problems, services } from "./lists.js";
+import { disks, events, mounts, ports } from "./lists.js";
 import { nodeMap } from "./map.js";
-import { bytes, hint, nameOf } from "./parts.js";
-import { processDialog, Processes } from "./processes.js";
+import { count, hint, nameOf } from "./parts.js";
+import { problems, problemsOf } from "./problems.js";
+import { Processes } from "./processes.js";
+import { services } from "./services.js";
 
-const period = 2000, maxProblems = 8;
+const period = 2000;
 
 /**
  * @typedef {object} State
  * @property {Feed} [feed]
- * @property {boolean} [lost] the node does not answer
+ * @property {Health} [health]
+ * @property {boolean} [lost] the last request for the feed has failed
+ * @property {boolean} [unchecked] the last request for the health report has failed
  * @property {boolean} [paused]
- * @property {Placed} [picked] whose dialog is open
+ * @property {Child} [dialog]
  * @property {{text: string, tone: string}} [news] what came of the last act
  */
 /** @extends {Component<{}, State>} */
@@ -28,22 +32,33 @@ class App extends Component {
     this.enter();
   }
 
+  componentDidUpdate() {
+    const { feed, health } = this.state, { length } = problemsOf(health);
+    document.title = [length && count(length, "problem"), feed?.cluster.name, "ssi"].filter(Boolean).join(" · ");
+  }
+
   async enter() {
     this.setState({ news: undefined });
     await login().catch((/** @type {Error} */ e) => this.tell(e.message, "bad"));
     this.forceUpdate(() => this.look());
   }
 
-  async look() {
-    for (const turn = ++this.turn; turn === this.turn && session() && !document.hidden && !this.state.paused;) {
+  look() {
+    this.turn++;
+    this.poll(async () => ({ feed: await follow(this.state.feed), lost: false }), { lost: true });
+    this.poll(async () => ({ health: await checkHealth(), unchecked: false }), { unchecked: true });
+  }
+
+  /** @param {() => Promise<State>} ask @param {State} failed */
+  async poll(ask, failed) {
+    for (const { turn } = this; turn === this.turn && session() && !document.hidden && !this.state.paused;) {
       try {
-        const feed = await follow(this.state.feed);
-        if (turn === this.turn) this.setState({ feed, lost: false });
-        document.title = `${feed.cluster.name} · ssi`;
+        const answer = await ask();
+        if (turn === this.turn) this.setState(answer);
       } catch (e) {
         if (turn !== this.turn) return;
         if (e instanceof Refusal && e.status === 401) return this.leave(e.message);
-        this.setState({ lost: true });
+        this.setState(failed);
       }
       await new Promise((wake) => setTimeout(wake, period));
     }
@@ -53,7 +68,7 @@ class App extends Component {
   /** @param {string} why */
   leave(why) {
     logout();
-    this.setState({ feed: undefined, picked: undefined });
+    this.setState({ feed: undefined, health: undefined, dialog: undefined });
     this.tell(why, "warn");
   }
 
@@ -62,15 +77,13 @@ class App extends Component {
     this.setState({ news: { text, tone } });
   }
 
-  /** @param {Feed} feed @param {Placed} p @param {number} to */
-  async move(feed, p, to) {
-    const there = nameOf(feed, to);
-    this.tell(`${p.pid} is migrating to ${there}.`, "warn");
+  /** @type {View["act"]} */
+  async act(progress, action) {
+    this.tell(progress, "warn");
     try {
-      const made = await migrate(p, to), still = (made.frozen_us / 1000).toFixed(1);
-      this.tell(`${p.pid} has moved to ${there}, with ${bytes(made.bytes)}; it was frozen for ${still} ms.`, "good");
+      this.tell(await action(), "good");
     } catch (e) {
-      this.tell(e instanceof Refusal ? e.message : `The node did not report whether ${p.pid} has moved.`, "bad");
+      this.tell(e instanceof Refusal ? e.message : `${progress} The node did not report the result.`, "bad");
     }
     this.look();
   }
@@ -91,10 +104,11 @@ class App extends Component {
   /** @param {Feed} feed @param {Session} who */
   header({ cluster }, who) {
     const nodes = cluster.nodes.filter((m) => m.role !== "witness"), { paused } = this.state;
+    const up = `${nodes.filter((m) => m.state === "UP").length} of ${nodes.length} nodes UP`;
     return h("header", { class: "row" },
       h("h1", null, cluster.name),
-      hint(`${nodes.filter((m) => m.state === "UP").length} of ${nodes.length} nodes UP`, !who.moves && " · read-only"),
-      h("nav", { class: "row" }, ["Processes", "History", "Services", "Mounts", "Ports", "Events"].map((title) =>
+      hint(cluster.serving ? up : "last known state", paused && " · paused", !who.moves && " · read-only"),
+      h("nav", { class: "row" }, ["Services", "Processes", "History", "Disks", "Mounts", "Ports", "Events"].map((title) =>
         h("a", { href: `#${title.toLowerCase()}` }, title))),
       h("div", { class: "row" },
         h("button", { onClick: () => this.setState({ paused: !paused }, () => this.look()) },
@@ -105,25 +119,20 @@ class App extends Component {
 
   /** @param {Feed} feed @param {Session} who */
   sections(feed, { moves }) {
-    const { lost, picked } = this.state, wrong = problems(feed), more = wrong.splice(maxProblems).length;
-    if (more) wrong.push(`Run ssi status to see ${more} more.`);
-    if (lost) {
-      const last = new Date(1000 * feed.now).toLocaleTimeString();
-      wrong.unshift(`${nameOf(feed, feed.cluster.self)} does not answer. This is the cluster as of ${last}.`);
-    }
-    /** @param {Placed} p */
-    const pick = (p) => this.setState({ picked: p });
+    const { health, lost, unchecked, dialog } = this.state;
+    const self = nameOf(feed, feed.cluster.self), last = new Date(1000 * feed.now).toLocaleTimeString();
+    const outdated = lost ? `${self} does not answer. This is the cluster as of ${last}.`
+      : unchecked ? `${self} could not check the cluster's health.` : undefined;
+    /** @type {View} */
+    const view = { feed, health, moves, open: (dialog) => this.setState({ dialog }), act: this.act.bind(this) };
     return [
-      h("div", { "aria-live": "polite" }, wrong.length > 0 &&
-        h("ul", { class: "box note bad", "aria-label": "Problems" }, wrong.map((text) => h("li", null, text)))),
-      nodeMap({ feed, moves, pick, move: (p, to) => this.move(feed, p, to) }),
-      h(Processes, { feed, pick }),
+      problems(health, outdated),
+      nodeMap(view),
+      services(view),
+      h(Processes, view),
       graphs(feed),
-      h("div", { class: "columns" }, h("div", null, services(feed), mounts(feed), ports(feed)), events(feed)),
-      picked && processDialog(feed, picked, moves, (to) => {
-        this.setState({ picked: undefined });
-        if (to) this.move(feed, picked, to);
-      }),
+      h("div", { class: "columns" }, h("div", null, disks(view), mounts(feed), ports(feed)), events(feed)),
+      dialog,
     ];
   }
 }

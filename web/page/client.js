@@ -50,3 +50,12 @@ export const search = (text) => call(`search?${new URLSearchParams({ text })}`);
 
 /** @param {Placed} p @param {number} to @returns {Promise<{bytes: number, frozen_us: number}>} */
 export const migrate = (p, to) => call("migrate", { pid: p.pid, from: p.node, to });
+
+/** @returns {Promise<Health>} */
+export const checkHealth = () => call("health");
+
+/** @param {"restart" | "move" | "logs"} action @param {Target} target @returns {Promise<{output: string}>} */
+export const command = (action, target) => call(`command/${action}`, target);
+
+/** @param {number[]} uids @returns {Promise<Record<number, string>>} */
+export const userNames = (uids) => call(`users?uids=${uids}`);

@@ -1,39 +1,14 @@
-// Problems, services, mounts, ports and events.
+// Disks, mounts, ports and events.
 import { h } from "./lib/preact.js";
-import { cardOf, hint, nameOf, scroller, section, tone, works } from "./parts.js";
+import { bar, bytes, nameOf, scroller, section, table, tone, usedShare } from "./parts.js";
 
-/** What somebody should look at. @param {Feed} feed @returns {string[]} */
-export function problems(feed) {
-  const { cluster } = feed;
-  return [
-    cluster.serving ? [] : `${nameOf(feed, cluster.self)}, which serves this page, is fenced: ${cluster.cause}`,
-    cluster.advice ?? (cluster.quorum ? [] : "The cluster has no quorum."),
-    cluster.nodes.flatMap((m) => {
-      const card = cardOf(feed, m);
-      return [
-        works(m) ? [] : `${m.name} is ${m.state}: ${m.cause}`,
-        card?.links?.filter((l) => l.state !== "up" || l.why).map((l) => `${m.name}: ${l.name}: ${l.why ?? l.state}`),
-        card?.problems?.map((p) => `${m.name}: ${p.wrong}${p.todo ? `; ${p.todo}` : ""}`),
-      ].flatMap((some) => some ?? []);
-    }),
-  ].flat();
-}
-
-/** @param {string} title @param {string[]} heads @param {Child[][]} rows @param {string} none */
-const table = (title, heads, rows, none) =>
-  section(title, rows.length === 0 ? hint(none) : scroller(`Table of ${title.toLowerCase()}`, h("table", null,
-    h("thead", null, h("tr", null, heads.map((head) => h("th", null, head)))),
-    h("tbody", null, rows.map((row) => h("tr", null, row.map((cell) => h("td", null, cell))))))));
-
-/** @param {Feed} feed */
-export function services(feed) {
-  const { units, held, started } = feed.services;
-  const label = (/** @type {string} */ name) => name === "@others" ? "(all others)" : name;
-  const rows = Object.entries(units ?? {}).map(([name, unit]) => [label(name), unit.place, held?.[name]?.map((n) => {
-    const failure = started?.[name]?.[n];
-    return nameOf(feed, n) + (failure ? ` (failed: ${failure})` : "");
-  }).join(", ") || "no node", unit.address]);
-  return table("Services", ["Service", "Place", "Is on", "Address"], rows, "No service has a placement.");
+/** The fullest come first. @param {View} view */
+export function disks({ feed, health }) {
+  const all = feed.cluster.nodes.flatMap((m) => health?.nodes[m.node]?.disks?.map((d) =>
+    ({ m, d, percent: Math.ceil(100 * usedShare(d)) })) ?? []);
+  const rows = all.sort((a, b) => b.percent - a.percent).map(({ m, d, percent }) =>
+    [m.name, d.dir, bar("div", percent / 100, `${percent}% of ${bytes(d.bytes)}`), bytes(d.free_bytes)]);
+  return table("Disks", ["Node", "Directory", "Used", "Free"], rows, "No node has reported its disks.");
 }
 
 /** @param {Feed} feed */
@@ -68,8 +43,16 @@ export function ports(feed) {
 const moments = new Intl.DateTimeFormat(undefined, { dateStyle: "short", timeStyle: "medium" });
 
 /** @param {Feed} feed */
-export const events = (feed) =>
-  section("Events", scroller("Time line", h("ol", null, feed.events?.toReversed().map((e) =>
-    h("li", { key: e.transition, class: e.to ? tone(e.to) : "line0" },
+export function events(feed) {
+  const verbs = { failed: "failed on", left: "left", placed: "was placed on" };
+  const all = [
+    ...(feed.events ?? []).map((e) =>
+      ({ ...e, tone: e.to ? tone(e.to) : "line0", text: `${nameOf(feed, e.node)} is ${e.to ?? "the leader"}` })),
+    ...(feed.service_events ?? []).map((e) =>
+      ({ ...e, tone: e.kind === "failed" ? "bad" : "line0", text: `${e.service} ${verbs[e.kind]} ${nameOf(feed, e.node)}` })),
+  ].sort((a, b) => Date.parse(a.time) - Date.parse(b.time)).reverse();
+  return section("Events", scroller("Time line", h("ol", null, all.map((e) =>
+    h("li", { class: e.tone },
       h("time", { class: "hint", dateTime: e.time }, moments.format(new Date(e.time))),
-      h("b", null, `${nameOf(feed, e.node)} ${e.to ? `is ${e.to}` : "is the leader"}`), " ", e.cause)))));
+      h("b", null, e.text), " ", e.cause)))));
+}

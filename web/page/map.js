@@ -1,51 +1,55 @@
 // The nodes, with their processes as dots that can be dragged.
 import { h } from "./lib/preact.js";
-import { bytes, cardOf, hint, processesOf, section, takes, tone } from "./parts.js";
-
-/** @typedef {{feed: Feed, moves: boolean, pick: (p: Placed) => void, move: (p: Placed, to: number) => void}} Props */
+import { logsButton } from "./logs.js";
+import { bar, bytes, cardOf, count, hint, processesOf, section, takes, tone, usedShare } from "./parts.js";
+import { problemsOf, worst } from "./problems.js";
+import { move, pick } from "./processes.js";
 
 const maxDots = 60;
 
-/** @param {Props} props */
-export const nodeMap = (props) =>
+/** @param {View} view */
+export const nodeMap = (view) =>
   section("Nodes",
-    hint("Each dot is a process; filled dots are busy.", props.moves && " Drag one to another node to move it."),
-    h("div", { class: "map" }, props.feed.cluster.nodes.map((m) => node(props, m))));
+    hint("Each dot is a process; filled dots are busy.", view.moves && " Drag one to another node to move it."),
+    h("div", { class: "map" }, view.feed.cluster.nodes.map((m) => node(view, m))));
 
-/** @param {Props} props @param {Member} m */
-function node(props, m) {
-  const card = cardOf(props.feed, m);
+/** @param {View} view @param {Member} m */
+function node(view, m) {
+  const card = cardOf(view.feed, m);
   const target = takes(m) ? m.node : undefined;
-  return h("article", { key: m.node, class: `box node ${tone(m.state)}`, "aria-label": m.name, "data-target": target },
+  const wrong = m.state === "UP" ? problemsOf(view.health, m.node) : [], current = view.feed.cluster.serving;
+  const colour = worst(wrong) ?? (current ? tone(m.state) : "line5");
+  const state = !current ? `was ${m.state}` : wrong.length ? `${m.state}, ${count(wrong.length, "problem")}` : m.state;
+  return h("article", { key: m.node, class: `box node ${colour}`, "aria-label": m.name, "data-target": target },
     h("div", { class: "row" },
-      h("h3", null, m.name), h("span", { class: "hint" }, `#${m.node}`), h("b", { class: "state" }, m.state)),
+      h("h3", null, m.name), h("span", { class: "hint" }, `#${m.node}`), h("b", { class: "state" }, state),
+      m.role !== "witness" && logsButton(view, m.name, { node: m.node })),
     h("p", { class: "row" },
-      duties(props.feed, m).map((duty) => h("span", { class: "duty" }, duty)),
+      duties(view.feed, m).map((duty) => h("span", { class: "duty" }, duty)),
       h("span", { class: "hint" }, [m.role, m.addr, card?.version].filter(Boolean).join(" · "))),
-    !card || card.error ? hint(card?.error ?? m.cause) : [gauges(card), links(card), dots(props, m, card)]);
+    !card || card.error ? hint(card?.error ?? m.cause)
+      : [gauges(card, view.health?.nodes[m.node]?.disks), links(card), dots(view, m, card)]);
 }
 
 /** @param {Feed} feed @param {Member} m */
 function duties({ cluster, storage, ports }, m) {
   const root = storage.mounts?.find((f) => f.dir === "/") ?? (storage.root?.outside ? undefined : storage.root);
   return [
-    cluster.init_node === m.node && "init",
-    root?.node === m.node && "root",
+    cluster.init_node === m.node && "leader",
+    root?.node === m.node && "root server",
     ...(ports.director === m.node ? ports.addresses ?? [] : []),
   ].filter(Boolean);
 }
 
-/** @param {Card} card */
-function gauges(card) {
-  const used = card.mem_total - card.mem_available;
+/** @param {Card} card @param {Disk[]} disks */
+function gauges(card, disks = []) {
+  const used = card.mem_total - card.mem_available, [fullest] = disks.toSorted((a, b) => usedShare(b) - usedShare(a));
   /** @param {string} name @param {number} share @param {string} text */
-  const gauge = (name, share, text) => [
-    h("dt", null, name),
-    h("dd", { class: share > 0.9 ? "high" : "", style: { "--share": `${100 * share}%` } }, text),
-  ];
+  const gauge = (name, share, text) => [h("dt", null, name), bar("dd", share, text)];
   return h("dl", null,
-    gauge("Load", card.load / 100, `${card.load}% of ${card.cpus} CPU${card.cpus === 1 ? "" : "s"}`),
-    gauge("Memory", used / card.mem_total, `${bytes(used)} of ${bytes(card.mem_total)}`));
+    gauge("Load", card.load / 100, `${card.load}% of ${count(card.cpus, "CPU")}`),
+    gauge("Memory", used / card.mem_total, `${bytes(used)} of ${bytes(card.mem_total)}`),
+    fullest && gauge("Disk", usedShare(fullest), `${fullest.dir} is ${Math.ceil(100 * usedShare(fullest))}% full`));
 }
 
 /** @param {Card} card */
@@ -56,28 +60,28 @@ const links = (card) =>
 
 /**
  * Keyboards and screen readers have the table of processes instead.
- * @param {Props} props @param {Member} m @param {Card} card
+ * @param {View} view @param {Member} m @param {Card} card
  */
-function dots(props, m, card) {
+function dots(view, m, card) {
   const all = processesOf(card, m.node);
   const shown = all.slice(0, maxDots).sort((a, b) => a.pid - b.pid);
   const more = all.length - shown.length + (card.omitted ?? 0);
-  return h("div", { class: props.moves ? "dots movable" : "dots", "aria-hidden": true },
+  return h("div", { class: view.moves ? "dots movable" : "dots", "aria-hidden": true },
     shown.map((p) => h("i", {
       key: p.pid,
       class: p.cpu >= 10 ? "busy" : "",
       title: `${p.pid} ${p.command}`,
       /** @param {PointerEvent} e */
-      onPointerDown: (e) => drag(e, props, p),
+      onPointerDown: (e) => drag(e, view, p),
     })),
     more > 0 && h("span", { class: "hint" }, `+${more}`));
 }
 
 /**
  * Follows a mouse, pen or finger until it lets go. Without a way in between that is a click.
- * @param {PointerEvent} down @param {Props} props @param {Placed} p
+ * @param {PointerEvent} down @param {View} view @param {Placed} p
  */
-function drag(down, { moves, pick, move }, p) {
+function drag(down, view, p) {
   if (down.button !== 0) return;
   const edge = 60, slack = 6; // pixels
   const ghost = Object.assign(document.createElement("div"), { className: "ghost", textContent: p.command });
@@ -103,15 +107,15 @@ function drag(down, { moves, pick, move }, p) {
   };
   addEventListener("pointermove", (e) => {
     at = e;
-    if (!moves || !ghost.isConnected && Math.hypot(e.x - down.x, e.y - down.y) < slack) return;
+    if (!view.moves || !ghost.isConnected && Math.hypot(e.x - down.x, e.y - down.y) < slack) return;
     document.body.append(ghost);
     ghost.style.translate = `${e.x}px ${e.y}px`;
     aim();
   }, until);
   addEventListener("pointerup", () => {
-    if (target) move(p, Number(target.getAttribute("data-target")));
+    if (target) move(view, p, Number(target.getAttribute("data-target")));
     // Not before the click, which would hit what is shown then.
-    else if (!ghost.isConnected) down.target?.addEventListener("click", () => pick(p), { once: true });
+    else if (!ghost.isConnected) down.target?.addEventListener("click", () => pick(view, p), { once: true });
     end();
   }, until);
   addEventListener("pointercancel", end, until);

@@ -36,3 +36,34 @@ export const scroller = (label, content) =>
 
 /** @param {...Child} text */
 export const hint = (...text) => h("p", { class: "hint" }, ...text);
+
+/** @param {string} title @param {string[]} heads @param {Child[][]} rows @param {string} none */
+export const table = (title, heads, rows, none) =>
+  section(title, rows.length === 0 ? hint(none) : scroller(`Table of ${title.toLowerCase()}`, h("table", null,
+    h("thead", null, h("tr", null, heads.map((head) => h("th", null, head)))),
+    h("tbody", null, rows.map((row) => h("tr", null, row.map((cell) => h("td", null, cell))))))));
+
+/** @param {number} n @param {string} noun */
+export const count = (n, noun) => `${n} ${noun}${n === 1 ? "" : "s"}`;
+
+/** @param {Disk} d */
+export const usedShare = (d) => 1 - d.free_bytes / (d.bytes || 1);
+
+/** A text above a bar. @param {string} tag @param {number} share @param {string} text */
+export const bar = (tag, share, text) =>
+  h(tag, { class: share > 0.9 ? "bar high" : "bar", style: { "--share": `${100 * share}%` } }, text);
+
+/** @param {Element | null} element */
+function show(element) {
+  queueMicrotask(() => element instanceof HTMLDialogElement && element.showModal());
+}
+
+/**
+ * A modal dialog. Each choice is a button that closes it.
+ * @param {View} view @param {string} title @param {Child} content @param {[string, () => void][]} choices
+ */
+export const dialog = (view, title, content, choices = []) =>
+  h("dialog", { key: title, ref: show, class: "box", "aria-label": title, onClose: () => view.open() },
+    h("h2", null, title), content,
+    h("form", { method: "dialog", class: "row" },
+      h("button", null, "Close"), choices.map(([label, onClick]) => h("button", { onClick }, label))));

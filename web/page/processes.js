@@ -1,18 +1,18 @@
 // The table of processes, and the dialog of one.
 import { Component, h } from "./lib/preact.js";
-import { search } from "./client.js";
-import { bytes, cardOf, hint, nameOf, processesOf, scroller, section, takes, works } from "./parts.js";
+import { migrate, search, userNames } from "./client.js";
+import { bytes, cardOf, dialog, hint, nameOf, processesOf, scroller, section, takes, works } from "./parts.js";
 
-const maxRows = 100;
+const maxRows = 100, lookupInterval = 60000;
 
 /** @type {[keyof Placed, string][]} */
 const columns = [
-  ["pid", "PID"], ["node", "Node"], ["uid", "UID"], ["state", "State"], ["cpu", "CPU"], ["rss", "Memory"],
+  ["pid", "PID"], ["node", "Node"], ["uid", "User"], ["state", "State"], ["cpu", "CPU"], ["rss", "Memory"],
   ["command", "Command"],
 ];
 
 /** @typedef {{order: keyof Placed, down: boolean, found?: Record<number, Card>}} State */
-/** @extends {Component<{feed: Feed, pick: (p: Placed) => void}, State>} */
+/** @extends {Component<View, State>} */
 export class Processes extends Component {
   /** @type {State} */
   state = { order: "cpu", down: true };
@@ -20,6 +20,20 @@ export class Processes extends Component {
   timer = 0;
   /** The PIDs of the rows. @type {number[]} */
   listed = [];
+  /** @type {Record<number, string>} */
+  users = {};
+  /** When each UID was last looked up. @type {Record<number, number>} */
+  asked = {};
+
+  /** Fetches the missing user names. Until they arrive, the table shows numbers. @param {Placed[]} rows */
+  async lookUp(rows) {
+    const uids = [...new Set(rows.map((p) => p.uid))].filter((uid) =>
+      !this.users[uid] && Date.now() - (this.asked[uid] ?? 0) > lookupInterval);
+    if (uids.length === 0) return;
+    for (const uid of uids) this.asked[uid] = Date.now();
+    Object.assign(this.users, await userNames(uids).catch(() => undefined));
+    this.forceUpdate();
+  }
 
   /** The nodes search, for their cards have only the busiest. @param {string} text */
   find(text, pause = 250) {
@@ -53,10 +67,11 @@ export class Processes extends Component {
   }
 
   render() {
-    const { feed, pick } = this.props, { order, down, found } = this.state;
+    const { feed } = this.props, { order, down, found } = this.state;
     const cards = feed.cluster.nodes.filter(works).map((m) => ({ m, card: found ? found[m.node] : cardOf(feed, m) }));
     const all = cards.flatMap(({ m, card }) => processesOf(card, m.node));
     const rows = this.rows(all), total = cards.reduce((sum, { card }) => sum + (card?.omitted ?? 0), all.length);
+    this.lookUp(rows);
     return section("Processes",
       h("div", { class: "row" },
         h("input", {
@@ -71,33 +86,29 @@ export class Processes extends Component {
               onClick: () => this.setState({ order: key, down: key === order ? !down : key === "cpu" || key === "rss" }),
             }, title))))),
         h("tbody", null, rows.map((p) => {
-          const pid = h("button", { onClick: () => pick(p), "aria-label": `Process ${p.pid}` }, p.pid);
-          const cells = { ...p, pid, node: nameOf(feed, p.node), cpu: `${p.cpu}%`, rss: bytes(p.rss) };
+          const pid = h("button", { onClick: () => pick(this.props, p), "aria-label": `Process ${p.pid}` }, p.pid);
+          const uid = this.users[p.uid] ?? p.uid;
+          const cells = { ...p, pid, uid, node: nameOf(feed, p.node), cpu: `${p.cpu}%`, rss: bytes(p.rss) };
           return h("tr", { key: p.pid }, columns.map(([key]) => h("td", { class: key }, cells[key])));
         })))));
   }
 }
 
-/** @param {Element | null} dialog */
-function show(dialog) {
-  queueMicrotask(() => dialog instanceof HTMLDialogElement && dialog.showModal());
+/** @param {View} view @param {Placed} p @param {number} to */
+export function move({ feed, act }, p, to) {
+  const there = nameOf(feed, to);
+  act(`${p.pid} is migrating to ${there}.`, async () => {
+    const made = await migrate(p, to), still = (made.frozen_us / 1000).toFixed(1);
+    return `${p.pid} has moved to ${there}, with ${bytes(made.bytes)}; it was frozen for ${still} ms.`;
+  });
 }
 
-/**
- * @param {Feed} feed @param {Placed} p @param {boolean} moves
- * @param {(to: number) => void} done gets the node that was chosen, or 0
- */
-export function processDialog(feed, p, moves, done) {
-  /** @param {Event} e */
-  const onClose = (e) => done(Number(/** @type {HTMLDialogElement} */ (e.target).returnValue));
-  return h("dialog", { ref: show, class: "box", "aria-labelledby": "picked", onClose },
-    h("h2", { id: "picked" }, `Process ${p.pid} on ${nameOf(feed, p.node)}`),
+/** Opens the dialog of a process. @param {View} view @param {Placed} p */
+export function pick(view, p) {
+  const targets = view.feed.cluster.nodes.filter((m) => view.moves && takes(m) && m.node !== p.node);
+  view.open(dialog(view, `Process ${p.pid} on ${nameOf(view.feed, p.node)}`, [
     h("p", { class: "command" }, p.command),
     hint(`UID ${p.uid} · ${p.cpu}% of a CPU · ${bytes(p.rss)}`),
-    h("form", { method: "dialog", class: "row" },
-      h("button", null, "Close"),
-      moves
-        ? feed.cluster.nodes.filter((m) => takes(m) && m.node !== p.node).map((m) =>
-          h("button", { key: m.node, value: m.node }, `Move to ${m.name}`))
-        : hint("To move it, run ssi web login as root.")));
+    !view.moves && hint("To move it, run ssi web login as root."),
+  ], targets.map((m) => [`Move to ${m.name}`, () => move(view, p, m.node)])));
 }

@@ -10,8 +10,6 @@ interface Cluster {
   init_node?: number;
   quorum: boolean;
   serving: boolean;
-  advice?: string;
-  cause?: string;
   nodes: Member[];
 }
 
@@ -29,7 +27,6 @@ interface Card {
   mem_total: number;
   mem_available: number;
   links?: { name: string; state: string; speed_mbit?: number; why?: string }[];
-  problems?: { wrong: string; todo?: string }[];
   processes?: Process[];
   omitted?: number;
 }
@@ -47,7 +44,34 @@ interface Mounts {
 interface Services {
   units: Record<string, { place: string; address?: string }> | null;
   held: Record<string, number[]> | null;
-  started?: Record<string, Record<number, string>>;
+  nodes: number[] | null;
+  failures?: { service: string; count: number }[];
+}
+
+interface ServiceEvent { time: string; service: string; node: number; kind: "failed" | "left" | "placed"; cause?: string }
+
+interface Finding { level: "critical" | "warning" | "notice"; node?: number; what: string; todo?: string }
+
+interface Disk { dir: string; bytes: number; free_bytes: number }
+
+/** The report of web/health.go. */
+interface Health {
+  findings: Finding[];
+  nodes: Record<number, { disks?: Disk[]; services: { name: string; active: string }[] | null }>;
+}
+
+interface Target { service?: string; node?: number }
+
+/** What the sections get from the app. */
+interface View {
+  feed: Feed;
+  health?: Health;
+  /** The session may change the cluster and read logs. */
+  moves: boolean;
+  /** Shows a dialog, or none. */
+  open(dialog?: Child): void;
+  /** Announces an action, and then its result. */
+  act(progress: string, action: () => Promise<string>): void;
 }
 
 interface Ports {
@@ -65,6 +89,7 @@ interface Feed {
   storage: Mounts;
   services: Services;
   ports: Ports;
+  service_events: ServiceEvent[] | null;
   events?: Transition[] | null;
   [card: `card/${number}`]: Card;
   [history: `history/${number}`]: Samples;

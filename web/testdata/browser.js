@@ -54,11 +54,36 @@ async function measure() {
 
 async function services() {
   const page = await open(sh("ssi web login"));
-  await page.getByRole("cell", { name: "(all others)" }).waitFor();
-  for (const n of [2, 1]) {
-    sh(`ssi service move nap ${n}`);
-    await page.getByRole("row", { name: new RegExp(`^nap .*node${n}`) }).waitFor();
+  const press = (name) => page.getByRole("button", { name, exact: true }).click();
+  const row = (text) => page.getByRole("row", { name: new RegExp(`^nap ${text}`) }).waitFor();
+  await page.getByText("Nothing is wrong").waitFor();
+  await page.getByRole("cell", { name: "www-data" }).waitFor();
+  await card(page, 1).getByText("Disk", { exact: true }).waitFor();
+  await row("running on node1");
+
+  console.log("a service is moved");
+  await press("Move nap");
+  await press("Move to node2");
+  await says(page, "nap runs on node 2");
+  await row("running on node2");
+  for (const event of ["nap failed on node2", "nap left node1"]) await page.getByText(event).first().waitFor();
+
+  console.log("and restarted");
+  sh("systemctl stop nap");
+  await row("stopped on node2");
+  await press("Restart nap");
+  await press("Restart");
+  await says(page, "nap was restarted");
+  assert.equal(sh("systemctl is-active nap"), "active");
+
+  console.log("logs");
+  sh(`logger '${markup}'; journalctl --sync`, 2);
+  for (const [of, text] of [["nap", /node2 systemd.*Started nap/], ["node2", markup]]) {
+    await press(`Logs of ${of}`);
+    await page.getByRole("dialog").getByText(text).waitFor();
+    await press("Close");
   }
+  await accessible(page);
   if (shots) await page.screenshot({ path: `${shots}/services.png`, fullPage: true });
 }
 
@@ -71,8 +96,8 @@ async function test() {
   const page = await open(link);
   await page.getByText("3 of 3 nodes UP").waitFor();
   assert.equal(page.url(), `${origin}/`);
-  await card(page, 1).getByText("init", { exact: true }).waitFor();
-  await card(page, 1).getByText("root", { exact: true }).waitFor();
+  await card(page, 1).getByText("leader", { exact: true }).waitFor();
+  await card(page, 1).getByText("root server", { exact: true }).waitFor();
   await page.locator(".duty", { hasText: "10.85.0.200" }).waitFor();
   const other = await open(link);
   await says(other, "This link was already used");
@@ -90,7 +115,7 @@ async function test() {
 
   console.log("text stays text");
   await page.getByRole("cell", { name: `${markup} 1002` }).waitFor();
-  await page.getByRole("cell", { name: "/srv/<img src=x onerror=alert(3)>" }).waitFor();
+  await page.getByRole("cell", { name: "/srv/<img src=x onerror=alert(3)>" }).first().waitFor();
   await dot(page, 2, evil).click();
   await page.getByRole("dialog").getByText(markup).waitFor();
   assert.equal(await page.locator("body img, body script").count(), 0);
@@ -140,7 +165,7 @@ async function test() {
   console.log("a node dies");
   lab("crash", 3);
   await card(page, 3).getByText("DOWN", { exact: true }).waitFor();
-  await page.getByRole("list", { name: "Problems" }).getByText("no sign of life").waitFor();
+  await page.getByRole("list", { name: "Problems" }).getByText(/DOWN.*no sign of life/).waitFor();
   await page.getByRole("group", { name: "Time line" }).getByText("is DOWN").waitFor();
   assert.equal(await page.locator("figure").first().locator("path[class^=line][d^=M]").count(), 3);
 

@@ -1,4 +1,4 @@
-package applet
+package health
 
 import (
 	"fmt"
@@ -14,7 +14,21 @@ func TestFindings(t *testing.T) {
 	now := time.Now()
 	type facts = []api.NodeFacts
 	for want, change := range map[string]func(*api.ClusterStatus, facts){
-		"": func(*api.ClusterStatus, facts) {},
+		"": func(_ *api.ClusterStatus, f facts) {
+			f[1].Time.Refused = "no server answers" // ssi does not set this clock
+			f[1].Services = []api.ServiceStatus{{Name: "stopped", Active: "failed", Monitored: true}}
+		},
+		"warning n2: service db has failed\n": func(_ *api.ClusterStatus, f facts) {
+			f[1].Services = []api.ServiceStatus{{Name: "db", Active: "failed"}}
+		},
+		"warning n1: the network loses packets from node 2\nwarning n4: it is unreachable from node 2-3\n": func(_ *api.ClusterStatus, f facts) {
+			f[1].Lossy, f[1].Unreachable, f[2].Unreachable = []id.Node{1, 4}, []id.Node{4}, []id.Node{4}
+		},
+		"warning n4 has been DOWN.*\n": func(s *api.ClusterStatus, f facts) {
+			s.Nodes[3].State, f[3].Error, f[0].Unreachable = api.Down, "late", []id.Node{4}
+		},
+		"critical this node has no contact.*\n":                           func(s *api.ClusterStatus, f facts) { s.Serving, f[1].Error = false, "late" },
+		"warning n2: it does not answer: the state of its subsystems.*\n": func(s *api.ClusterStatus, _ facts) { s.Nodes[1].Machine = nil },
 		"critical the cluster has no quorum\nwarning n4 has been DOWN.*\n": func(s *api.ClusterStatus, _ facts) {
 			s.Quorum, s.Nodes[3].State = false, api.Down
 		},
@@ -28,9 +42,10 @@ func TestFindings(t *testing.T) {
 		"warning rack 1 has 2 of 3 voters .1,3.*\n": func(_ *api.ClusterStatus, f facts) { f[2].Rack = "1" },
 		"warning n2: it does not answer: late\n":    func(_ *api.ClusterStatus, f facts) { f[1] = api.NodeFacts{Node: 2, Error: "late"} },
 	} {
-		e := examination{Status: &api.ClusterStatus{Serving: true, Quorum: true}}
+		e := Snapshot{Status: &api.ClusterStatus{Serving: true, Quorum: true}}
 		for n := id.Node(1); n <= 4; n++ {
-			e.Status.Nodes = append(e.Status.Nodes, api.NodeInfo{Node: n, Name: "n" + n.String(), State: api.Up, Role: api.RoleVoter})
+			e.Status.Nodes = append(e.Status.Nodes, api.NodeInfo{Node: n, Name: "n" + n.String(), State: api.Up, Role: api.RoleVoter,
+				Machine: &api.MachineReport{}})
 			e.Facts.Nodes = append(e.Facts.Nodes, api.NodeFacts{Node: n, Kernel: "6", Rack: (n % 3).String(),
 				Disks:        []api.DiskUse{{Dir: "/", Bytes: 100, FreeBytes: 10, Inodes: 100, FreeInodes: 10}},
 				Certificates: []api.Certificate{{Use: api.CertificateNode, Ends: now.AddDate(0, 2, 0)}}})
@@ -38,7 +53,7 @@ func TestFindings(t *testing.T) {
 		e.Status.Nodes[3].Role = api.RoleClient
 		change(e.Status, e.Facts.Nodes)
 		got := ""
-		for _, f := range e.findings(now) {
+		for _, f := range e.Findings(now) {
 			got += fmt.Sprintln(f.Level, f.What)
 		}
 		if !regexp.MustCompile("^" + want + "$").MatchString(got) {

@@ -1,0 +1,73 @@
+package monitor
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+)
+
+// A ServiceEvent is a failure of a placed service, or a change of its nodes.
+type ServiceEvent struct {
+	Time    time.Time `json:"time"`
+	Service string    `json:"service"`
+	Node    id.Node   `json:"node"`
+	Kind    string    `json:"kind"` // failed, left or placed
+	Cause   string    `json:"cause,omitempty"`
+}
+
+// serviceLog derives events from successive states in the registry.
+type serviceLog struct {
+	mu       sync.Mutex
+	revision uint64 // of state; 0 before the first
+	state    api.ServiceState
+	events   []ServiceEvent // the last maxEvents
+}
+
+// watchServices updates the log and returns the current state, which the caller must not modify.
+func (m *Monitor) watchServices() api.ServiceState {
+	l := &m.events
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var state api.ServiceState
+	e, err := m.c.Cluster.Registry().Stale().Get(api.KeyServices)
+	if err == nil && e.Mod != l.revision && json.Unmarshal(e.Value, &state) == nil {
+		if l.revision == 0 { // the time of earlier placements is unknown
+			l.state.Held = state.Held
+		}
+		l.events = append(l.events, serviceChanges(l.state, state, time.Now())...)
+		l.revision, l.state, l.events = e.Mod, state, l.events[max(len(l.events)-maxEvents, 0):]
+	}
+	return l.state
+}
+
+func (l *serviceLog) get() []ServiceEvent {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.events)
+}
+
+// serviceChanges returns the events between two states.
+func serviceChanges(before, after api.ServiceState, now time.Time) (events []ServiceEvent) {
+	for _, f := range after.Failures {
+		if !f.Last.Equal(before.FailureOn(f.Service, f.Node).Last) {
+			events = append(events, ServiceEvent{f.Last, f.Service, f.Node, "failed", f.Cause})
+		}
+	}
+	difference := func(kind string, in, notIn map[string][]id.Node) {
+		for _, name := range slices.Sorted(maps.Keys(in)) {
+			for _, n := range in[name] {
+				if name != api.ServiceOthers && !slices.Contains(notIn[name], n) {
+					events = append(events, ServiceEvent{Time: now, Service: name, Node: n, Kind: kind})
+				}
+			}
+		}
+	}
+	difference("left", before.Held, after.Held)
+	difference("placed", after.Held, before.Held)
+	return events
+}

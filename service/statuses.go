@@ -1,0 +1,43 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/coreos/go-systemd/v22/dbus"
+	godbus "github.com/godbus/dbus/v5"
+
+	"ssi/internal/api"
+)
+
+// Statuses returns the services of this node that have failed, or are placed and not inactive, sorted by name.
+func Statuses(ctx context.Context) ([]api.ServiceStatus, error) {
+	own, err := loadFound()
+	if errors.Is(err, fs.ErrNotExist) { // this node runs no services
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	c, err := dbus.NewConnection(func() (*godbus.Conn, error) { return dial(ctx) })
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	units, err := c.ListUnitsByPatternsContext(ctx,
+		[]string{"active", "activating", "deactivating", "reloading", "failed"}, []string{"*.service"})
+	if err != nil {
+		return nil, err
+	}
+	all := []api.ServiceStatus{}
+	for _, u := range units {
+		name := strings.TrimSuffix(u.Name, ".service")
+		if _, placed := own.Units[name]; placed || u.ActiveState == "failed" {
+			all = append(all, api.ServiceStatus{Name: name, Active: u.ActiveState, Monitored: placed})
+		}
+	}
+	slices.SortFunc(all, func(a, b api.ServiceStatus) int { return strings.Compare(a.Name, b.Name) })
+	return all, nil
+}
