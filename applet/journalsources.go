@@ -33,7 +33,10 @@ func (o *journalFlags) sources(ctx context.Context, env *Env) (nodes []api.NodeI
 	for _, n := range s.Nodes {
 		switch {
 		case only != 0 && n.Node != only, n.Role == api.RoleWitness, n.State == api.NeverUp:
-		case n.State == api.Up || hasStoredJournal(n.Node):
+		case n.State == api.Up:
+			nodes = append(nodes, n)
+		case hasStoredJournal(n.Node):
+			fmt.Fprintf(env.Stderr, "journal: %s is %s; its last entries may be missing\n", n.Name, n.State)
 			nodes = append(nodes, n)
 		default:
 			fmt.Fprintf(env.Stderr, "journal: %s is omitted: it is %s, and has no journal in a shared root\n", n.Name,

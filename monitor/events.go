@@ -18,6 +18,7 @@ type ServiceEvent struct {
 	Node    id.Node   `json:"node"`
 	Kind    string    `json:"kind"` // failed, left or placed
 	Cause   string    `json:"cause,omitempty"`
+	Count   int       `json:"count,omitempty"` // of recent failures on the node
 }
 
 // serviceLog derives events from successive states in the registry.
@@ -39,8 +40,8 @@ func (m *Monitor) watchServices() api.ServiceState {
 		if l.revision == 0 { // the time of earlier placements is unknown
 			l.state.Held = state.Held
 		}
-		l.events = append(l.events, serviceChanges(l.state, state, time.Now())...)
-		l.revision, l.state, l.events = e.Mod, state, l.events[max(len(l.events)-maxEvents, 0):]
+		l.revision = e.Mod
+		l.update(state, time.Now())
 	}
 	return l.state
 }
@@ -51,23 +52,27 @@ func (l *serviceLog) get() []ServiceEvent {
 	return slices.Clone(l.events)
 }
 
-// serviceChanges returns the events between two states.
-func serviceChanges(before, after api.ServiceState, now time.Time) (events []ServiceEvent) {
-	for _, f := range after.Failures {
-		if !f.Last.Equal(before.FailureOn(f.Service, f.Node).Last) {
-			events = append(events, ServiceEvent{f.Last, f.Service, f.Node, "failed", f.Cause})
+// update adds the events that lead to a new state.
+func (l *serviceLog) update(state api.ServiceState, now time.Time) {
+	for _, f := range state.Failures {
+		if f.Last.Equal(l.state.FailureOn(f.Service, f.Node).Last) {
+			continue
 		}
+		l.events = slices.DeleteFunc(l.events, func(e ServiceEvent) bool { // a crash loop must not fill the log
+			return e.Service == f.Service && e.Node == f.Node && e.Count > 1 && e.Count < f.Count
+		})
+		l.events = append(l.events, ServiceEvent{f.Last, f.Service, f.Node, "failed", f.Cause, f.Count})
 	}
 	difference := func(kind string, in, notIn map[string][]id.Node) {
 		for _, name := range slices.Sorted(maps.Keys(in)) {
 			for _, n := range in[name] {
 				if name != api.ServiceOthers && !slices.Contains(notIn[name], n) {
-					events = append(events, ServiceEvent{Time: now, Service: name, Node: n, Kind: kind})
+					l.events = append(l.events, ServiceEvent{Time: now, Service: name, Node: n, Kind: kind})
 				}
 			}
 		}
 	}
-	difference("left", before.Held, after.Held)
-	difference("placed", after.Held, before.Held)
-	return events
+	difference("left", l.state.Held, state.Held)
+	difference("placed", state.Held, l.state.Held)
+	l.state, l.events = state, l.events[max(len(l.events)-maxEvents, 0):]
 }

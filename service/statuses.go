@@ -33,6 +33,14 @@ func Statuses(ctx context.Context) ([]api.ServiceStatus, error) {
 	}
 	all := []api.ServiceStatus{}
 	for _, u := range units {
+		if u.SubState == "auto-restart" { // a crash loop may never reach the state "failed"
+			result, err := c.GetServicePropertyContext(ctx, u.Name, "Result")
+			if err != nil {
+				return nil, err
+			} else if result.Value.Value() != "success" {
+				u.ActiveState = "failed"
+			}
+		}
 		name := strings.TrimSuffix(u.Name, ".service")
 		if _, placed := own.Units[name]; placed || u.ActiveState == "failed" {
 			all = append(all, api.ServiceStatus{Name: name, Active: u.ActiveState, Monitored: placed})

@@ -42,7 +42,7 @@ type NodeFacts struct {
 // ServiceStatus is the state of a service on one node.
 type ServiceStatus struct {
 	Name      string `json:"name"`
-	Active    string `json:"active"`              // systemd's ActiveState
+	Active    string `json:"active"`              // systemd's ActiveState; failed also while a restart is pending
 	Monitored bool   `json:"monitored,omitempty"` // the cluster recovers it and reports its failures
 }
 

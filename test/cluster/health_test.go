@@ -10,6 +10,18 @@ import (
 	"ssi/test/harness"
 )
 
+// TestHealthShowsCutLink cuts a link that neither the observer nor the leader uses, so that all nodes stay UP.
+func TestHealthShowsCutLink(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("wan"))
+	views := c.OpenHealthViews(1)
+	views.Wait(c, "^$")
+	testkit.Must(t, c.Cut(c.Context(), 2, 3, false))
+	views.Wait(c, "^warning network 2\nwarning network 3$")
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	views.Wait(c, "^$")
+}
+
 // TestWebServices checks the health views, the page and the journal with the services of a real systemd.
 func TestWebServices(t *testing.T) {
 	c := harness.StartServices(t, 3, vmtest.Services, func(root string) {
@@ -39,6 +51,7 @@ func TestWebServices(t *testing.T) {
 		c.Script(3, "logger -t app last words; journalctl --sync; sync -f /var/log")
 		testkit.Must(c.T, c.Crash(c.Context(), 3))
 		c.WaitState(1, 3, api.Down)
-		c.Expect(nil, "ssi journal -t app; onnode 2 ssi journal -b -t app --node node3", `^(.* node3 app.*: last words\n){2}$`)
+		c.ExpectStatus(nil, "ssi journal -t app; onnode 2 ssi journal -b -t app --node node3", 0,
+			`^(.* node3 app.*: last words\n){2}$`, "node3 is DOWN")
 	})
 }

@@ -22,19 +22,21 @@ func TestHealthShowsFaults(t *testing.T) {
 	views.ExpectHealthy(run.Cluster)
 
 	const down, hung = "warning node 3", "warning daemon 3"
+	const cut = "warning (network|node) [23]" // a node that loses the leader is declared down
 	shows := map[string]string{
 		"full-disk": "critical disk 2", "cut-all": "critical quorum 1",
-		"loss": "warning network [123]", "cut-one-way": "warning network [23]", "cut-link": "warning network [23]",
+		"loss": "warning network [123]", "cut-one-way": cut, "cut-link": cut,
 		"stop-node": down, "cut-node": down, "pause": down, "crash": down,
-		"stop-cfs": hung, "stop-iod": hung, "stop-rexecd": hung, "stop-spawn": hung, "stop-mount": hung,
+		"stop-iod": hung, "stop-rexecd": hung, "stop-spawn": hung, "stop-mount": hung,
 	}
 	pattern := ""
 	if testing.Short() {
-		pattern = "full-disk|cut-link|crash"
+		pattern = "full-disk|crash"
 	}
 	for _, kind := range run.faultKinds(regexp.MustCompile(pattern)) {
-		// What is killed restarts at once. A blackout leaves no node to ask; the alert SSINoMetrics covers it.
-		if strings.HasPrefix(kind.name, "kill-") || kind.name == "blackout" {
+		// What is killed restarts at once, and a CFS client resumes itself when its lease ends. A blackout leaves no
+		// node to ask; the alert SSINoMetrics covers it.
+		if strings.HasPrefix(kind.name, "kill-") || kind.name == "stop-cfs" || kind.name == "blackout" {
 			continue
 		}
 		run.Subtest(kind.name, func(c *harness.Cluster) {
@@ -54,7 +56,7 @@ func TestHealthShowsFaults(t *testing.T) {
 			c.Try(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi ("+faultDaemons+")")
 			c.WaitServing(harness.FirstNodes(faultNodes))
 			// The warning about writes that a dead node may have lost stays until it is dismissed.
-			c.Script(1, "rm -f /srv/d/filler; sync /srv/d; ssi clreg del /cfs-lost/3 || true")
+			c.Script(1, "rm -f /srv/d/filler; sync /srv/d; for n in 1 2 3; do ssi clreg del /cfs-lost/$n || true; done")
 			views.Wait(c, "^$")
 		})
 	}

@@ -102,12 +102,14 @@ class App extends Component {
   }
 
   /** @param {Feed} feed @param {Session} who */
-  header({ cluster }, who) {
+  header(feed, who) {
+    const { cluster } = feed;
     const nodes = cluster.nodes.filter((m) => m.role !== "witness"), { paused } = this.state;
     const up = `${nodes.filter((m) => m.state === "UP").length} of ${nodes.length} nodes UP`;
     return h("header", { class: "row" },
       h("h1", null, cluster.name),
-      hint(cluster.serving ? up : "last known state", paused && " · paused", !who.moves && " · read-only"),
+      hint(cluster.serving ? up : "last known state", ` · this is ${nameOf(feed, cluster.self)}`,
+        paused && " · paused", !who.moves && " · read-only"),
       h("nav", { class: "row" }, ["Services", "Processes", "History", "Disks", "Mounts", "Ports", "Events"].map((title) =>
         h("a", { href: `#${title.toLowerCase()}` }, title))),
       h("div", { class: "row" },

@@ -1,13 +1,14 @@
 // Disks, mounts, ports and events.
 import { h } from "./lib/preact.js";
-import { bar, bytes, nameOf, scroller, section, table, tone, usedShare } from "./parts.js";
+import { bar, bytes, diskName, nameOf, scroller, section, table, tone, usedShare } from "./parts.js";
 
 /** The fullest come first. @param {View} view */
 export function disks({ feed, health }) {
   const all = feed.cluster.nodes.flatMap((m) => health?.nodes[m.node]?.disks?.map((d) =>
     ({ m, d, percent: Math.ceil(100 * usedShare(d)) })) ?? []);
   const rows = all.sort((a, b) => b.percent - a.percent).map(({ m, d, percent }) =>
-    [m.name, d.dir, bar("div", percent / 100, `${percent}% of ${bytes(d.bytes)}`), bytes(d.free_bytes)]);
+    [m.name, diskName(feed, m, d),
+      bar("div", percent / 100, `${percent}% of ${bytes(d.bytes)}`), bytes(d.free_bytes)]);
   return table("Disks", ["Node", "Directory", "Used", "Free"], rows, "No node has reported its disks.");
 }
 
@@ -48,8 +49,10 @@ export function events(feed) {
   const all = [
     ...(feed.events ?? []).map((e) =>
       ({ ...e, tone: e.to ? tone(e.to) : "line0", text: `${nameOf(feed, e.node)} is ${e.to ?? "the leader"}` })),
-    ...(feed.service_events ?? []).map((e) =>
-      ({ ...e, tone: e.kind === "failed" ? "bad" : "line0", text: `${e.service} ${verbs[e.kind]} ${nameOf(feed, e.node)}` })),
+    ...(feed.service_events ?? []).map(({ time, service, kind, node, cause, count = 0 }) => ({
+      time, tone: kind === "failed" ? "bad" : "line0", cause: cause?.replace(/^failed /, ""),
+      text: `${service} ${verbs[kind]} ${nameOf(feed, node)}${count > 1 ? `, ${count} times so far` : ""}`,
+    })),
   ].sort((a, b) => Date.parse(a.time) - Date.parse(b.time)).reverse();
   return section("Events", scroller("Time line", h("ol", null, all.map((e) =>
     h("li", { class: e.tone },

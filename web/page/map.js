@@ -1,7 +1,9 @@
 // The nodes, with their processes as dots that can be dragged.
 import { h } from "./lib/preact.js";
 import { logsButton } from "./logs.js";
-import { bar, bytes, cardOf, count, hint, processesOf, section, takes, tone, usedShare } from "./parts.js";
+import {
+  bar, bytes, cardOf, count, diskName, hint, processesOf, rootServer, section, takes, tone, usedShare,
+} from "./parts.js";
 import { problemsOf, worst } from "./problems.js";
 import { move, pick } from "./processes.js";
 
@@ -16,6 +18,7 @@ export const nodeMap = (view) =>
 /** @param {View} view @param {Member} m */
 function node(view, m) {
   const card = cardOf(view.feed, m);
+  const version = card?.version !== "unknown" && card?.version;
   const target = takes(m) ? m.node : undefined;
   const wrong = m.state === "UP" ? problemsOf(view.health, m.node) : [], current = view.feed.cluster.serving;
   const colour = worst(wrong) ?? (current ? tone(m.state) : "line5");
@@ -26,30 +29,31 @@ function node(view, m) {
       m.role !== "witness" && logsButton(view, m.name, { node: m.node })),
     h("p", { class: "row" },
       duties(view.feed, m).map((duty) => h("span", { class: "duty" }, duty)),
-      h("span", { class: "hint" }, [m.role, m.addr, card?.version].filter(Boolean).join(" · "))),
-    !card || card.error ? hint(card?.error ?? m.cause)
-      : [gauges(card, view.health?.nodes[m.node]?.disks), links(card), dots(view, m, card)]);
+      h("span", { class: "hint" }, [m.role, m.addr, version].filter(Boolean).join(" · "))),
+    !card || card.error ? hint(card?.error ?? m.cause) : [gauges(view, m, card), links(card), dots(view, m, card)]);
 }
 
 /** @param {Feed} feed @param {Member} m */
-function duties({ cluster, storage, ports }, m) {
-  const root = storage.mounts?.find((f) => f.dir === "/") ?? (storage.root?.outside ? undefined : storage.root);
+function duties(feed, m) {
+  const { cluster, ports } = feed;
   return [
     cluster.init_node === m.node && "leader",
-    root?.node === m.node && "root server",
+    rootServer(feed) === m.node && "root server",
     ...(ports.director === m.node ? ports.addresses ?? [] : []),
   ].filter(Boolean);
 }
 
-/** @param {Card} card @param {Disk[]} disks */
-function gauges(card, disks = []) {
+/** @param {View} view @param {Member} m @param {Card} card */
+function gauges({ feed, health }, m, card) {
+  const disks = health?.nodes[m.node]?.disks ?? [];
   const used = card.mem_total - card.mem_available, [fullest] = disks.toSorted((a, b) => usedShare(b) - usedShare(a));
   /** @param {string} name @param {number} share @param {string} text */
   const gauge = (name, share, text) => [h("dt", null, name), bar("dd", share, text)];
   return h("dl", null,
     gauge("Load", card.load / 100, `${card.load}% of ${count(card.cpus, "CPU")}`),
     gauge("Memory", used / card.mem_total, `${bytes(used)} of ${bytes(card.mem_total)}`),
-    fullest && gauge("Disk", usedShare(fullest), `${fullest.dir} is ${Math.ceil(100 * usedShare(fullest))}% full`));
+    fullest && gauge("Disk", usedShare(fullest),
+      `${Math.ceil(100 * usedShare(fullest))}% of ${diskName(feed, m, fullest)}`));
 }
 
 /** @param {Card} card */

@@ -49,6 +49,14 @@ export const count = (n, noun) => `${n} ${noun}${n === 1 ? "" : "s"}`;
 /** @param {Disk} d */
 export const usedShare = (d) => 1 - d.free_bytes / (d.bytes || 1);
 
+/** The node that serves the shared root, if any. @param {Feed} feed */
+export const rootServer = ({ storage }) =>
+  (storage.mounts?.find((f) => f.dir === "/") ?? (storage.root?.outside ? undefined : storage.root))?.node;
+
+/** Tells a machine's own root from the shared one. @param {Feed} feed @param {Member} m @param {Disk} d */
+export const diskName = (feed, m, d) =>
+  d.dir === "/" && feed.storage.root && rootServer(feed) !== m.node ? "/ (local)" : d.dir;
+
 /** A text above a bar. @param {string} tag @param {number} share @param {string} text */
 export const bar = (tag, share, text) =>
   h(tag, { class: share > 0.9 ? "bar high" : "bar", style: { "--share": `${100 * share}%` } }, text);

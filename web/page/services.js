@@ -23,12 +23,19 @@ export function services(view) {
     }
   }
   const rows = [...where].map(([name, nodes]) => [
-    h("b", null, name), state(view, name, nodes), units?.[name]?.place ?? "none", units?.[name]?.address,
-    failures.reduce((sum, f) => sum + (f.service === name ? f.count : 0), 0) || "",
+    h("b", null, name), state(view, name, nodes), placement(view.feed, name), units?.[name]?.address ?? "–",
+    failures.reduce((sum, f) => sum + (f.service === name ? f.count : 0), 0),
     ...(view.moves ? [actions(view, name, nodes)] : []),
   ]);
   const heads = ["Service", "State", "Placement", "Address", "Failures", ...(view.moves ? ["Actions"] : [])];
   return table("Services", heads, rows, "No service has a placement. Set one with: ssi service place SERVICE any");
+}
+
+/** @param {Feed} feed @param {string} name */
+function placement(feed, name) {
+  const place = feed.services.units?.[name]?.place ?? "none";
+  const words = { any: "any node", every: "every node", init: "the leader", here: "the root server" };
+  return Number(place) ? `only ${nameOf(feed, Number(place))}` : new Map(Object.entries(words)).get(place) ?? place;
 }
 
 /** @param {Feed} feed @param {number[]} nodes */

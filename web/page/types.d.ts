@@ -48,7 +48,14 @@ interface Services {
   failures?: { service: string; count: number }[];
 }
 
-interface ServiceEvent { time: string; service: string; node: number; kind: "failed" | "left" | "placed"; cause?: string }
+interface ServiceEvent {
+  time: string;
+  service: string;
+  node: number;
+  kind: "failed" | "left" | "placed";
+  cause?: string;
+  count?: number;
+}
 
 interface Finding { level: "critical" | "warning" | "notice"; node?: number; what: string; todo?: string }
 
