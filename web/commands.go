@@ -76,7 +76,8 @@ func (h *handler) command(w http.ResponseWriter, r *http.Request, s session) {
 	defer cancel()
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + answerTime)) // or it is gone
 	out, err := h.source.Command(ctx, on, t.command(action)...)
-	h.log.Info(action, "op", "web", "service", t.Service, "peer", t.Node, "from", r.RemoteAddr, "err", err)
+	h.log.Info("command", "op", "web", "action", action, "service", t.Service, "peer", t.Node, "from", r.RemoteAddr,
+		"err", err)
 	if errors.Is(err, context.DeadlineExceeded) {
 		out += err.Error()
 	}

@@ -1,6 +1,7 @@
 // Package human formats values for people, so that commands and the web view use the same words.
 //
-// It has no state and no goroutines, and must never do I/O.
+// It has no state, locks, goroutines or limits. It must never do I/O or read a clock, because the health model, which
+// is a pure function, depends on it.
 package human
 
 import (

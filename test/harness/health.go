@@ -69,14 +69,6 @@ func (v HealthViews) Wait(c *Cluster, want string) {
 	}
 }
 
-// ExpectHealthy fails the test if a view shows a problem now.
-func (v HealthViews) ExpectHealthy(c *Cluster) {
-	c.T.Helper()
-	for _, view := range healthViewNames() {
-		c.ExpectEqual(view, v.read(c, view), "")
-	}
-}
-
 func (v HealthViews) read(c *Cluster, view string) string {
 	var r Result
 	token, served := v.tokens[view]

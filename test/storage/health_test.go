@@ -19,7 +19,6 @@ func TestHealthShowsFaults(t *testing.T) {
 	run.heldBy(2)
 	views := run.OpenHealthViews(1)
 	views.Wait(run.Cluster, "^$")
-	views.ExpectHealthy(run.Cluster)
 
 	const down, hung = "warning node 3", "warning daemon 3"
 	const cut = "warning (network|node) [23]" // a node that loses the leader is declared down

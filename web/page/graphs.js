@@ -16,7 +16,7 @@ function graph(feed, key, title) {
   });
   const lines = all.toSorted((a, b) => b.peak - a.peak).slice(0, colours).sort((a, b) => a.m.node - b.m.node);
   const peak = Math.max(1, ...lines.map((l) => l.peak)), unit = peak > 100 ? 50 : 10;
-  const top = unit * Math.ceil(peak / unit);
+  const top = peak === 100 ? 100 : unit * (Math.floor(peak / unit) + 1);
   const oldest = Math.max(0, ...lines.map((l) => feed.now - l.s.end + (l.values.length - 1) * l.s.step));
   const minutes = spans.find((span) => 60 * span >= oldest) ?? 60, width = 60 * minutes;
   /** A gap lifts the pen. @param {Samples} s @param {number[]} values */
