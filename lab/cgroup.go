@@ -30,6 +30,15 @@ func openCgroups() (*cgroups, error) {
 			fmt.Errorf("lab: the kernel has no cgroup v2 (CONFIG_CGROUPS), or this container may not use it: %w", err)
 	}
 	defer unix.Close(fsfd)
+	mountinfo, err := os.ReadFile("/proc/thread-self/mountinfo")
+	if err != nil {
+		return nil, fmt.Errorf("lab: %w", err)
+	}
+	for _, flag := range cgroupFlags(string(mountinfo)) {
+		if err := unix.FsconfigSetFlag(fsfd, flag); err != nil {
+			return nil, fmt.Errorf("lab: keep the cgroup option %s: %w", flag, err)
+		}
+	}
 	if err := unix.FsconfigCreate(fsfd); err != nil {
 		return nil, fmt.Errorf("lab: cgroup v2: %w", err)
 	}

@@ -20,8 +20,8 @@
 // A node's root file system is an overlay of the host's root (without the host's other mounts) and the node's disk.
 // The disk is a size-limited tmpfs that lasts as long as the lab, so its data survives a node crash and restart. The
 // host's /tmp, /etc/ssi and /var/lib/ssi are hidden. /run, /dev, /dev/shm, /dev/pts, /proc, /sys and the node's
-// cgroup tree are recreated at each start. /proc/sysrq-trigger is masked, and a node cannot change the host's clock
-// or modules. Otherwise root in a node has full privileges: a lab is not a security boundary.
+// cgroup tree are recreated at each start. A node cannot change the host's kernel settings (hostkernel.go, package
+// hostguard). Otherwise root in a node has full privileges: a lab is not a security boundary.
 //
 // Node N has the address 10.85.0.N/24 on a bridge in the lab's network namespace. To inject a fault (cut, delay,
 // loss), the supervisor detaches each affected node's port from the bridge and inserts a relay (wire): an AF_PACKET

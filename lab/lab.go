@@ -150,17 +150,6 @@ func launchSupervisor(o *Options, lock *os.File) (*Lab, error) {
 	return l, os.WriteFile(filepath.Join(dir, pidFile), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
 }
 
-// dropCapabilities takes from this thread, and so from all it starts, what would
-// let a node change the host's clock or its modules.
-func dropCapabilities() error {
-	for _, c := range []uintptr{unix.CAP_SYS_TIME, unix.CAP_SYS_MODULE, unix.CAP_SYS_RAWIO} {
-		if err := unix.Prctl(unix.PR_CAPBSET_DROP, c, 0, 0, 0); err != nil && !errors.Is(err, unix.EINVAL) {
-			return fmt.Errorf("drop capability %d: %w", c, err)
-		}
-	}
-	return nil
-}
-
 // Attach connects to a running lab that it does not own.
 func Attach(ctx context.Context, name string) (*Lab, error) {
 	if err := precheck(); err != nil {

@@ -83,7 +83,6 @@ func TestNode(t *testing.T) {
 		{"devices", "head -c 3 /dev/zero | od -An -tx1; echo x >/dev/null; test -c /dev/fuse && test -c /dev/net/tun", "00 00 00"},
 		{"cgroup", "cat /sys/fs/cgroup/cgroup.procs | grep -x 1; mkdir /sys/fs/cgroup/x; rmdir /sys/fs/cgroup/x", "1"},
 		{"sysfs is read-only", "mkdir /sys/x 2>&1 | grep -o 'Read-only'; ls /sys/class/net", "Read-only\neth0\nlo"},
-		{"the clock of the host", "date -s @1 2>&1 | grep -o 'not permitted'", "not permitted"},
 		{"console", "echo words >/dev/console", ""},
 		{"working directory", "pwd", "/usr"},
 	} {

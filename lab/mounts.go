@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/hostguard"
 )
 
 // nodeMount is one line of a node's mount table.
@@ -63,11 +64,7 @@ func mountNode(c *nodeConfig) error {
 			return fmt.Errorf("lab: %w", err)
 		}
 	}
-	// A node may not reset the host.
-	if err := bind(os.DevNull, "/proc/sysrq-trigger"); !errors.Is(err, unix.ENOENT) { // a kernel without it
-		return err
-	}
-	return nil
+	return hostguard.ProtectProc()
 }
 
 func makeDev(devices []device) error {

@@ -152,7 +152,7 @@ func (o *Options) complete() error {
 	if o.VM != nil {
 		return o.VM.complete(o.Nodes)
 	}
-	return nil
+	return checkPIDMax()
 }
 
 // oneRoot reports whether all nodes have one root file system from their start.

@@ -159,10 +159,13 @@ func (s *supervisor) build() error {
 	}
 	proc.DefaultSignals() // a node starts as a machine does
 	var err error
+	if s.cg, err = openCgroups(); err != nil { // while the host's mounts are visible
+		return err
+	}
 	if s.host, err = enterOwnRoot(&s.opts); err != nil {
 		return err
 	}
-	if s.cg, err = openCgroups(); err != nil {
+	if err := s.protectSysctls(); err != nil {
 		return err
 	}
 	s.net, err = newNetwork(s.opts.Seed, s.log)

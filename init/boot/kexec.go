@@ -8,12 +8,17 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/hostguard"
 )
 
 // LoadKernel has the kernel load the one that takes its place at the next
 // keeper.Kexec; see kexec_file_load(2). initrd may be "". The command line of the
 // running kernel is used if cmdline is "".
 func LoadKernel(kernel, initrd, cmdline string) error {
+	if hostguard.Protected() {
+		return fmt.Errorf("load kernel %s: this node is a container, and runs its host's kernel", kernel)
+	}
 	if cmdline == "" {
 		text, err := os.ReadFile("/proc/cmdline")
 		if err != nil {

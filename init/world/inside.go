@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/hostguard"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
@@ -185,11 +186,15 @@ func layMounts() error {
 }
 
 // mountProc covers /proc with the plain one of the world, in this mount namespace alone. To unmount it would do so in
-// the others, too.
+// the others, too. In a container, the host's settings stay read-only.
 func mountProc(source string) error {
+	protected := hostguard.Protected()
 	err := unix.Mount("", "/proc", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	if err == nil {
 		err = unix.Mount(source, "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	}
+	if err == nil && protected {
+		err = hostguard.ProtectProc()
 	}
 	if err != nil {
 		return fmt.Errorf("mount /proc: %w", err)
