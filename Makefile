@@ -45,8 +45,8 @@ build: ## the static binary ./ssi
 cross: ## arm64 compiles
 	GOARCH=arm64 go build -o /dev/null .
 
-lab: build ## three nodes on this machine and a shell on node 1
-	./ssi lab run -n 3
+lab: build ## three nodes with a shared root on this machine, and a shell on node 1
+	./ssi lab run --cfs --profile lan
 
 deps: ## install by apt and npm what the tests need, or say what is missing
 	@.ci/deps $(APT)

@@ -69,7 +69,7 @@ its processes. The disk is kept, and start turns the node on again.`, (*Lab).Cra
 itself is unaware of the pause. resume continues it.`, (*Lab).Pause),
 		c.machineOp("resume", "resume a paused node", `resume continues a node that was frozen by pause.`,
 			(*Lab).Resume),
-		c.cut(), c.heal(), c.delay(), c.loss(), c.add())
+		c.cut(), c.heal(), c.delay(), c.loss(), c.add(), c.web(), c.debian())
 	return manual(cmd, applet.ExitPlain)
 }
 
@@ -161,8 +161,9 @@ func (c *commands) up() *cobra.Command {
 	cmd := manual(&cobra.Command{
 		Use:   "up [-n N] [--name NAME]",
 		Short: "start a lab and leave it running",
-		Long: `up starts a lab and returns when all its nodes are UP. The lab runs until ssi lab
-down, or until the host shuts down.`,
+		Long: `up starts a lab and returns when all its nodes are UP, the voters are chosen and,
+with --services, systemd answers on every node. The lab runs until ssi lab down,
+or until the host shuts down.`,
 		Example: `  ssi lab up -n 5
   ssi lab up --name other --disk 64M`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -174,7 +175,7 @@ down, or until the host shuts down.`,
 			}
 			o.Detach = true
 			start := time.Now()
-			l, err := Start(ctx, o)
+			l, err := startReady(ctx, o)
 			if err != nil {
 				return plain(err)
 			}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -73,8 +74,13 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	if o.Disk, err = c.bytesOf(s.disk); err != nil {
 		return o, err
 	}
+	if o.Root != "" {
+		if o.Root, err = filepath.Abs(o.Root); err != nil {
+			return o, err
+		}
+	}
 	if o.Services && o.Root == "" {
-		return o, applet.Usagef("--services needs --root: the nodes run what is installed in it")
+		return o, applet.Usagef("--services needs --root: `ssi lab debian DIR` builds one")
 	}
 	if o.Apart && (o.Root == "" || s.vm) {
 		return o, applet.Usagef("--apart requires --root and cannot be used with --vm")
@@ -154,7 +160,7 @@ func (c *commands) runLab(ctx context.Context, o Options, console bool, args []s
 	start, stop := signal.NotifyContext(ctx, unix.SIGINT, unix.SIGTERM, unix.SIGHUP)
 	defer stop()
 	began := time.Now()
-	l, err := Start(start, o)
+	l, err := startReady(start, o)
 	if err != nil {
 		if start.Err() != nil {
 			err = errno.New(errno.Other, "lab", 0, "interrupted before the nodes were UP; nothing is left of the lab")
@@ -163,20 +169,11 @@ func (c *commands) runLab(ctx context.Context, o Options, console bool, args []s
 		return applet.StatusError(255)
 	}
 	if len(args) == 0 && pty.IsTerminal(c.env.In) {
-		fmt.Fprintf(c.env.Err, welcome, o.Nodes, time.Since(began).Seconds(), o.Name)
+		fmt.Fprint(c.env.Err, banner(os.Args[0], &o, time.Since(began)))
 	}
 	// From here on the signals are the command's.
 	return c.runIn(ctx, l, 1, Cmd{Args: shellOr(args), Console: console}, stop, l.Close)
 }
-
-const welcome = `%d nodes are up after %.1f s. This is a shell on node 1 of lab %q.
-  cluster             list the nodes and the leader
-  onnode 2 hostname   run something on node 2
-  onall uname -n      run something on all nodes
-  clreg put /a b      write to the registry of the cluster
-In another terminal: ssi lab crash 2, ssi lab start 2, ssi lab cut 1 2, ssi lab --help.
-Leaving the shell (exit, ^D) removes the lab.
-`
 
 // shellOr is the command to run, by default an interactive shell.
 func shellOr(args []string) []string {

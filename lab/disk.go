@@ -185,7 +185,7 @@ func (m *machine) writeFiles() error {
 			return err
 		}
 	}
-	return nil
+	return m.skipBinfmtUnits()
 }
 
 // writeNew writes a file that replaces what the host has there, also a link.

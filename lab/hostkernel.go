@@ -27,6 +27,24 @@ func dropCapabilities() error {
 	return nil
 }
 
+// skipBinfmtUnits tells a distribution's systemd to leave binfmt_misc alone. These units would fail, or reach the
+// host's formats through another mount of /proc.
+func (m *machine) skipBinfmtUnits() error {
+	if m.s.opts.Root == "" || m.s.opts.oneRoot() && m.n != 1 {
+		return nil
+	}
+	for _, unit := range []string{
+		"systemd-binfmt.service", "binfmt-support.service", "proc-sys-fs-binfmt_misc.automount",
+		"proc-sys-fs-binfmt_misc.mount",
+	} {
+		if err := writeNew(m.pathIn("/etc/systemd/system.control/"+unit+".d/ssi-lab.conf"),
+			"[Unit]\nConditionVirtualization=!container\n", 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // checkPIDMax fails if the nodes would have to raise the host's pid_max.
 func checkPIDMax() error {
 	const want = "4194304"

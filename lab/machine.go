@@ -32,6 +32,8 @@ type machine struct {
 	given bool // it gets the links to the commands with what it needs to join; never changes
 
 	life *life // guarded by mu
+
+	webAddr string // where the host reaches the web view; guarded by op
 }
 
 // life is one life of a node, from clone to the end of its PID 1.

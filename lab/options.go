@@ -91,12 +91,7 @@ func (o *Options) complete() error {
 	if o.Disk < minDisk {
 		return errno.New(errno.Invalid, "lab", 0, "a disk of %d bytes is too small: at least %d", o.Disk, minDisk)
 	}
-	if o.Timeout == 0 {
-		o.Timeout = DefaultTimeout
-		if o.VM != nil {
-			o.Timeout = VMTimeout
-		}
-	}
+	o.Timeout = o.timeout()
 	if len(o.Share) > maxShares {
 		return errno.New(errno.Invalid, "lab", 0, "%d shared directories: at most %d", len(o.Share), maxShares)
 	}
@@ -153,6 +148,14 @@ func (o *Options) complete() error {
 		return o.VM.complete(o.Nodes)
 	}
 	return checkPIDMax()
+}
+
+// timeout returns Timeout or its default.
+func (o *Options) timeout() time.Duration {
+	if o.VM != nil {
+		return cmp.Or(o.Timeout, VMTimeout)
+	}
+	return cmp.Or(o.Timeout, DefaultTimeout)
 }
 
 // oneRoot reports whether all nodes have one root file system from their start.

@@ -14,6 +14,7 @@ const (
 	methodFault  = "ssi.lab.Fault"  // faultParams → nothing
 	methodLogs   = "ssi.lab.Logs"   // logsParams → stream of logsReply
 	methodExec   = "ssi.lab.Exec"   // execParams → upgrade, see session.go
+	methodWeb    = "ssi.lab.Web"    // webParams → upgrade, see web.go
 )
 
 // State is what the lab knows of a node as a machine.
@@ -110,6 +111,10 @@ type faultParams struct {
 	Delay  time.Duration `json:"delay_ns,omitempty"`
 	Loss   float64       `json:"loss,omitempty"`
 	MTU    int           `json:"mtu,omitempty"`
+}
+
+type webParams struct {
+	Node id.Node `json:"node"`
 }
 
 type logsParams struct {

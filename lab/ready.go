@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"ssi/cluster/core"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/keeper"
@@ -165,20 +166,38 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 				missing = append(missing, fmt.Sprintf("iod on node %d does not answer yet", m.n))
 			}
 		}
-		// A new cluster survives the loss of a node only once it has three voters.
-		if len(missing) == 0 && len(on) >= 3 && s.opts.Disk >= votingDisk && !s.hadVoters.Load() {
-			if countVoters(&status) < 3 {
-				return "the cluster does not have three voters yet", nil
-			}
-			s.hadVoters.Store(true)
+		if len(missing) == 0 {
+			return s.missingVoters(ctx, on, &status), nil
 		}
 		return strings.Join(missing, ", "), nil
 	}
 }
 
+// missingVoters returns "" once a new cluster has all its voters, and each of them knows it. Until then the cluster
+// survives fewer failures than its size suggests.
+func (s *supervisor) missingVoters(ctx context.Context, on []*machine, status *api.ClusterStatus) string {
+	want := core.VoterCount(min(len(on), max(s.opts.Nodes, 3))) // max_voters may have changed since the start
+	if s.opts.Disk < votingDisk || want <= int(s.hadVoters.Load()) {
+		return ""
+	}
+	if have := countVoters(status); have < want {
+		return fmt.Sprintf("the cluster has %d of %d voters", have, want)
+	}
+	for _, m := range on[1:] {
+		if info, _ := status.Find(m.n); info.Role != api.RoleVoter {
+			continue
+		}
+		if own, err := m.cluster(ctx); err != nil || countVoters(&own) < want {
+			return fmt.Sprintf("node %d does not know all %d voters yet", m.n, want)
+		}
+	}
+	s.hadVoters.Store(int32(want))
+	return ""
+}
+
 func countVoters(status *api.ClusterStatus) (n int) {
 	for _, node := range status.Nodes {
-		if node.Role == api.RoleVoter {
+		if node.Votes() {
 			n++
 		}
 	}

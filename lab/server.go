@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -110,6 +111,13 @@ func (s *supervisor) server(all nodes) *api.Server {
 			return errno.New(errno.Unavailable, "exec", p.Node, "it is %s", state)
 		}
 		return n.exec(c, &p)
+	}))
+	srv.Handle(methodWeb, api.With(func(_ context.Context, c *api.Call, p webParams) error {
+		n, err := find("web", p.Node)
+		if m, ok := n.(*machine); ok {
+			return m.forwardWeb(c)
+		}
+		return cmp.Or[error](err, errno.New(errno.Invalid, "web", p.Node, "it is a virtual machine"))
 	}))
 	return srv
 }

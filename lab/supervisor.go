@@ -76,7 +76,7 @@ type supervisor struct {
 	booted  chan struct{} // closed when the first start of all nodes is over
 	bootErr error         // why it failed; set before booted is closed
 
-	hadVoters atomic.Bool // the cluster has had three voters
+	hadVoters atomic.Int32 // the number of voters that has been waited for
 
 	mu       sync.Mutex
 	machines []*machine // by number

@@ -22,6 +22,9 @@ type candidate struct {
 // keeps reports whether this is the leader, and good as such.
 func (k candidate) keeps() bool { return k.self && k.node.Info.Capable && !k.node.Left }
 
+// VoterCount returns the number of voters in a cluster of n nodes, unless Config.MaxVoters limits it.
+func VoterCount(n int) int { return target(n, n) }
+
 // target is how many voters a cluster of n nodes has: from five nodes on any two
 // may die.
 func target(n, limit int) int {

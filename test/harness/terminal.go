@@ -30,12 +30,19 @@ type Terminal struct {
 // OpenTerminal starts an interactive bash on node n.
 func (c *Cluster) OpenTerminal(n id.Node) *Terminal {
 	c.T.Helper()
+	s := c.StartTerminal(exec.CommandContext(c.T.Context(), Binary(), "lab", "--name", c.Name, "exec", n.String(),
+		"env", "PS1=READY> ", "TERM=dumb", "bash", "--norc", "--noprofile", "--noediting", "-i"))
+	s.Expect(`READY> $`)
+	return s
+}
+
+// StartTerminal starts a command of the host on a new terminal.
+func (c *Cluster) StartTerminal(cmd *exec.Cmd) *Terminal {
+	c.T.Helper()
 	master, slave, err := pty.Open()
 	testkit.Must(c.T, err)
 	testkit.Must(c.T, pty.SetSize(master, 24, 80))
-	s := &Terminal{C: c, Master: master, grown: make(chan struct{}, 1)}
-	s.Cmd = exec.CommandContext(c.T.Context(), Binary(), "lab", "--name", c.Name, "exec", n.String(),
-		"env", "PS1=READY> ", "TERM=dumb", "bash", "--norc", "--noprofile", "--noediting", "-i")
+	s := &Terminal{C: c, Master: master, Cmd: cmd, grown: make(chan struct{}, 1)}
 	s.Cmd.Stdin, s.Cmd.Stdout, s.Cmd.Stderr = slave, slave, slave
 	s.Cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	testkit.Must(c.T, s.Cmd.Start())
@@ -51,7 +58,6 @@ func (c *Cluster) OpenTerminal(n id.Node) *Terminal {
 			c.T.Logf("the terminal:\n%s", s.seen.String())
 		}
 	})
-	s.Expect(`READY> $`)
 	return s
 }
 
