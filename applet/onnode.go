@@ -31,10 +31,10 @@ const (
 const best = "best"
 
 func newOnNode(env *Env) *cobra.Command {
-	var local, pin, noInput bool
+	var local, pin, noInput, shell bool
 	var dir string
 	cmd := &cobra.Command{
-		Use: "onnode [-lnp] [-C DIR] NODE COMMAND [ARGUMENT…]",
+		Use: "onnode [-lnps] [-C DIR] NODE COMMAND [ARGUMENT…]",
 		Long: `onnode runs a program on a node as if it ran here: with your user and groups,
 directory, environment, limits and umask, standard streams, terminal with its size
 and job control (^C, ^Z, fg), signals and exit status. NODE is a node number, a
@@ -47,7 +47,10 @@ environment is the number of the node. During a network outage, onnode waits.
 
 Input that the program does not read from a pipe or file is left for the next
 reader, so "while read h; do onnode 2 echo $h; done" sees every line. With -n, the
-program reads nothing.`,
+program reads nothing.
+
+With -s, the arguments are joined with spaces and run by /bin/sh. Programs that
+expect ssh, such as mpirun, can use "onnode -s" instead.`,
 		Example: `  onnode 2 uname -n
   onnode best make -j4
   onnode 2 vi /etc/hosts
@@ -64,6 +67,9 @@ program reads nothing.`,
 			if len(req.Argv) == 0 {
 				return Usagef("arguments are missing; usage: %s", cmd.UseLine())
 			}
+			if shell {
+				req.Argv = []string{"/bin/sh", "-c", strings.Join(req.Argv, " ")}
+			}
 			if req.Dir, err = absolute(dir); err != nil {
 				return err
 			}
@@ -79,6 +85,7 @@ program reads nothing.`,
 	cmd.Flags().BoolVarP(&noInput, "no-input", "n", false,
 		"the program reads nothing: its standard input is /dev/null")
 	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "pin the program to that node, so that it cannot migrate")
+	cmd.Flags().BoolVarP(&shell, "shell", "s", false, "run the arguments as a shell command line, as ssh does")
 	cmd.Flags().StringVarP(&dir, "directory", "C", "",
 		"run in `DIR` on that node instead of the current directory")
 	return Manual(cmd, exitRun, "onall(1)", "onclass(1)", "fast(1)", "localview(1)", "where_pid(1)")

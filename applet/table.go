@@ -138,6 +138,8 @@ func runEntries() []Entry {
 		{Name: "services", Short: "run a command in the namespace of this node's services",
 			Group: GroupRun, New: newServices,
 			NoLink: true},
+		{Name: "slurmconf", Short: "print a Slurm configuration for the cluster", Group: GroupRun, New: newSlurmConf,
+			NoLink: true},
 		{Name: "localview", Short: "run a program that sees its own node only", Group: GroupRun, New: newLocalView},
 		{Name: "lock", Short: "run a program under a clusterwide lock", Group: GroupRun, New: newLock, NoLink: true},
 		{Name: "bash-ll", Short: "run bash with load levelling for its programs", Group: GroupRun, New: newBashLL},
