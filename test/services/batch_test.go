@@ -30,6 +30,11 @@ func TestBatch(t *testing.T) {
 		testkit.WriteFile(t, root+"/srv/job", batchJob, 0o755)
 	}, func(o *lab.Options) { o.CFS = true })
 	c.WaitSystemd(3)
+	defer func() {
+		if t.Failed() {
+			t.Log(c.Try(1, "sh", "-c", "clreg get /sys/services; cat /run/ssi/services/.found; ssi status; ssi journal | tail -60"))
+		}
+	}()
 	runBatchManual(c)
 
 	c.Subtest("parallel", func(c *harness.Cluster) {
@@ -65,9 +70,9 @@ func runBatchManual(c *harness.Cluster) {
 	for _, block := range regexp.MustCompile("(?s)```console\n# (.*?)\n```").FindAllStringSubmatch(string(text), -1) {
 		for step := range strings.SplitSeq(block[1], "\n# ") {
 			command, want, _ := strings.Cut(step, "\n")
-			got := c.Must(1, "env", "-C", "/srv", "bash", "-o", "pipefail", "-c", command)
-			if want != "" {
-				c.ExpectEqual(command, strings.TrimSpace(got), want)
+			got := c.RunLogin(1, "", "env", "-C", "/srv", "bash", "-o", "pipefail", "-c", command)
+			if got.Status != 0 || want != "" && got.Stdout != want+"\n" {
+				c.T.Fatalf("%s: got %+v, want %q", command, got, want)
 			}
 		}
 	}
