@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
+
+	"ssi/internal/config"
 )
 
 const (
@@ -38,12 +40,13 @@ func (c Check) isHTTP() bool {
 func (c Check) isTCP() bool     { return strings.HasPrefix(c.Target, "tcp:") }
 func (c Check) isCommand() bool { return c.Target != "" && !c.isTCP() && !c.isHTTP() }
 
+// tcpAddress returns the target of a TCP check as HOST:PORT, or "" if it is invalid.
 func (c Check) tcpAddress() string {
-	address := strings.TrimPrefix(strings.TrimPrefix(c.Target, "tcp:"), "//")
-	if !strings.Contains(address, ":") {
-		return "127.0.0.1:" + address
+	a, err := config.ParseAddress(strings.TrimPrefix(strings.TrimPrefix(c.Target, "tcp:"), "//"))
+	if err != nil || a.Port == 0 {
+		return ""
 	}
-	return address
+	return net.JoinHostPort(cmp.Or(a.Host, "127.0.0.1"), strconv.Itoa(a.Port))
 }
 
 // set applies a setting of [X-SSI], and reports whether it belongs to the check.
@@ -71,9 +74,7 @@ func (c Check) valid() bool {
 	case strings.ContainsAny(c.Target, "\r\n") || strings.HasSuffix(c.Target, `\`):
 		return false
 	case c.isTCP():
-		_, port, _ := net.SplitHostPort(c.tcpAddress())
-		number, err := strconv.ParseUint(port, 10, 16)
-		return err == nil && number != 0
+		return c.tcpAddress() != ""
 	case c.isHTTP():
 		u, err := url.Parse(c.Target)
 		return err == nil && u.Host != ""

@@ -22,6 +22,7 @@ func TestNetworkChecks(t *testing.T) {
 	site := "http://user:secret@" + address
 	for check, healthy := range map[Check]bool{
 		{Target: "tcp:" + port}: true, {Target: "tcp:" + address}: true, {Target: "tcp:127.0.0.2:" + port}: false,
+		{Target: "tcp:*:" + port}: true, {Target: "tcp: " + port}: true, {Target: "tcp://" + address}: true,
 		{Target: site}: true, {Target: site + "/?secret"}: true, {Target: site + "/down?secret"}: false,
 		{Target: site + "/hang?secret", Interval: 50 * time.Millisecond}: false,
 	} {
@@ -34,7 +35,7 @@ func TestNetworkChecks(t *testing.T) {
 
 func TestInvalidChecks(t *testing.T) {
 	for _, line := range []string{"Check=tcp:", "Check=tcp:db", "Check=tcp:70000", "Check=http://", "Check=a\nb",
-		"CheckInterval=soon", "CheckInterval=1ms"} {
+		"Check=tcp:10.0.0.500:80", "Check=tcp:a b:80", "CheckInterval=soon", "CheckInterval=1ms"} {
 		key, value, _ := strings.Cut(line, "=")
 		if _, err := new(Check).set(key, value); err == nil {
 			t.Errorf("%q is accepted", line)
