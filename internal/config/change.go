@@ -41,6 +41,15 @@ func Changes(from, to Config) []Change {
 	return changes("", reflect.ValueOf(from), reflect.ValueOf(to))
 }
 
+// Format returns a file with the settings of c that differ from the defaults.
+func (c Config) Format() string {
+	var b strings.Builder
+	for _, change := range Changes(Default(), c) {
+		b.WriteString(change.Key + " = " + change.New + "\n")
+	}
+	return b.String()
+}
+
 func changes(path string, from, to reflect.Value) (all []Change) {
 	if from.Kind() != reflect.Struct {
 		if c := (Change{path, inline(from), inline(to)}); c.Old != c.New {

@@ -35,7 +35,7 @@ import (
 const (
 	// Path is where the configuration of a node is.
 	Path = "/etc/ssi/ssi.toml"
-	// GoodPath is a copy of the last file with which the node served.
+	// GoodPath holds the last configuration with which the node served.
 	GoodPath = "/etc/ssi/.ssi.toml.good"
 	// Port is the TCP port of ssi.
 	Port = 1985
@@ -164,7 +164,7 @@ func Parse(file, text string) (Config, error) {
 		var p toml.ParseError
 		if errors.As(err, &p) {
 			e.Line, e.Col, e.Text = max(p.Position.Line, 1), max(p.Position.Col, 1),
-				strings.ReplaceAll(p.Message, "\n", " ")
+				strings.ReplaceAll(p.Message, "\n", " ")+syntaxHint(p.Message)
 		}
 		return Config{}, e
 	}

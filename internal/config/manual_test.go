@@ -37,6 +37,9 @@ func TestManualSnippets(t *testing.T) {
 			if err != nil || !cmp.Equal(alone, added) || cmp.Equal(added, Default()) {
 				t.Errorf("%s: error %v, or no effect:\n%s", page, err, snippet)
 			}
+			if again, err := Parse("formatted", added.Format()); err != nil || len(Changes(added, again)) > 0 {
+				t.Errorf("%s: error %v, or Format changed the meaning:\n%s", page, err, added.Format())
+			}
 		}
 	}
 	if found < 10 {
@@ -72,6 +75,17 @@ func TestEditingMistakes(t *testing.T) {
 	} {
 		if _, err := Parse("f", text); err == nil || !regexp.MustCompile(want).MatchString(err.Error()) {
 			t.Errorf("%q: %v, want %s", text, err, want)
+		}
+	}
+}
+
+func TestSyntaxHints(t *testing.T) {
+	for text, want := range map[string]string{
+		"cvip.address = [10.0.0.50]": "in straight quotes", "rack = a": "in straight quotes",
+		"rack = “a”": "in straight quotes", "[cvip]\n[cvip]": "edit the earlier one",
+	} {
+		if _, err := Parse("f", text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", text, err, want)
 		}
 	}
 }

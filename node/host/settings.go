@@ -105,10 +105,14 @@ func (s Settings) MarkServing() error {
 	if err := s.PrepareReload(); err != nil {
 		return err
 	}
-	if saved, err := config.ReadText(config.GoodPath); err == nil && saved == s.text {
+	text := s.text
+	if len(config.Changes(s.Config, s.File)) > 0 { // settings that need a reboot have not been tried
+		text = s.Config.Format()
+	}
+	if saved, err := config.ReadText(config.GoodPath); err == nil && saved == text {
 		return nil
 	}
-	if err := whole.Write(config.GoodPath, 0o600, []byte(s.text)); !errors.Is(err, fs.ErrNotExist) {
+	if err := whole.Write(config.GoodPath, 0o600, []byte(text)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil // without the directory there is no file to get wrong

@@ -68,8 +68,9 @@ func TestBadConfigKeepsNodeUp(t *testing.T) {
 	c := harness.Start(t, 1, harness.WithProfile("lan"))
 	c.StartJob(1, "job", "sleep 4242")
 	c.WaitProcesses(1, "sleep 4242", 1)
-	setConfig(c, 1, "web.listen = '8443'")
+	setConfig(c, 1, "web.listen = '8443'\nstate_dir = '/var/lib/untried'")
 	c.Must(1, "ssi", "reload")
+	c.Script(1, "! grep untried /etc/ssi/.ssi.toml.good")
 	works := func(problem string) {
 		t.Helper()
 		c.WaitConsoleOutput(1, "ssi status", problem)
