@@ -12,6 +12,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/errno"
 	"ssi/internal/retry"
+	"ssi/monitor/support"
 	"ssi/node/host"
 	"ssi/upgrade"
 )
@@ -98,7 +99,8 @@ func (r *reloader) check(context.Context, api.ConfigParams) (status api.ConfigSt
 func configChanges(running, file config.Config) (all []api.ConfigChange) {
 	add := func(from, to config.Config, needs string) {
 		for _, c := range config.Changes(from, to) {
-			change := api.ConfigChange{Key: c.Key, Old: c.Old, New: c.New, Needs: needs}
+			change := api.ConfigChange{Key: c.Key, Old: support.Redact(c.Old), New: support.Redact(c.New),
+				Needs: needs}
 			switch c.Key {
 			case "profile":
 				change.Needs = api.NeedsNewCluster

@@ -229,9 +229,9 @@ func checkKernelLine(s string) error {
 	if len(s) > MaxKernelLine {
 		return fmt.Errorf("%d bytes; at most %d are allowed", len(s), MaxKernelLine)
 	}
-	for _, c := range []byte(s) {
-		if c < ' ' || c > '~' {
-			return fmt.Errorf("%q: must be a single line of printable ASCII", s)
+	for i, c := range []byte(s) {
+		if c < ' ' || c > '~' { // s is not quoted because it may contain a password
+			return fmt.Errorf("character %d: must be a single line of printable ASCII", i+1)
 		}
 	}
 	return nil
