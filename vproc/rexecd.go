@@ -15,6 +15,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/image"
 	"ssi/vproc/procfs"
 	"ssi/vproc/rexec"
 	"ssi/vproc/spawn"
@@ -49,6 +50,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	var d *rexec.Daemon // the callbacks below do not run before d is set
 	maker, err := standin.New(standin.Config{
 		Spawn: guests, Surrogates: surrogates{&d}, LocalView: spawn.LocalViewEnv, Log: log, Keeper: keep,
+		Reclaim: image.ReclaimUndo,
 		Exited:  func(e proc.Exit) { d.Exited(e) },
 		Changed: func(pid int32, is bool) { d.TellStandIn(pid, is) },
 	})

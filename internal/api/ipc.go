@@ -15,10 +15,13 @@ const (
 	MethodKeepUndo = "ssi.ipc.KeepUndo"
 	// MethodTakeUndo is for one that has come: Undo, of a PID → the adjustments that the role has given up; root.
 	MethodTakeUndo = "ssi.ipc.TakeUndo"
-	// MethodListUndo is MethodTakeUndo without the change. MethodClearUndo discards the adjustments of a process on
-	// some semaphores: Undo → nothing; root.
-	MethodListUndo  = "ssi.ipc.ListUndo"
-	MethodClearUndo = "ssi.ipc.ClearUndo"
+	// MethodListUndo is MethodTakeUndo without the change.
+	MethodListUndo = "ssi.ipc.ListUndo"
+	// These replace MethodKeepUndo and MethodTakeUndo, which remain for release e6d5524d. They take an UndoTransfer;
+	// root. MethodPendingUndo returns a list with iod's adjustment on the semaphore, or none if no transfer has begun.
+	MethodBeginUndo   = "ssi.ipc.BeginUndo"
+	MethodPendingUndo = "ssi.ipc.PendingUndo"
+	MethodEndUndo     = "ssi.ipc.EndUndo"
 	// MethodWithdraw returns when other nodes have cleared up after this one's processes that have ended:
 	// nothing → nothing; root. It is of use only while there is a file SysVWaits.
 	MethodWithdraw = "ssi.ipc.Withdraw"
@@ -61,6 +64,15 @@ type SysVObject struct {
 	Mode  uint32 `json:"mode"`  // permissions
 	Count int64  `json:"count"` // of semaphores, messages or attachments
 	Bytes int64  `json:"bytes"` // of the messages, or the segment
+}
+
+// UndoTransfer describes the transfer of one SEM_UNDO adjustment between a process and iod.
+type UndoTransfer struct {
+	PID     int32          `json:"pid"`
+	Daemon  int32          `json:"daemon"`            // the PID of the sender
+	Own     sys.Adjustment `json:"own"`               // what the process has now
+	Leaving bool           `json:"leaving,omitempty"` // iod is the recipient
+	Reset   bool           `json:"reset,omitempty"`   // SETVAL has cleared the adjustment
 }
 
 // Undo is what a process has to undo on the semaphores of this node (SEM_UNDO).

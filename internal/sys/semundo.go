@@ -60,21 +60,38 @@ func (do Semop) Take() ([]Adjustment, error) { return scanSets(do.take) }
 // List returns what Take would take, and changes nothing.
 func (do Semop) List() ([]Adjustment, error) { return scanSets(do.list) }
 
-// Clear discards the thread's adjustments on the semaphores of all.
-func (do Semop) Clear(all []Adjustment) (err error) {
-	for _, a := range all {
-		_, failed := do.take(a.Set, a.Number, a.Number+1)
-		err = errors.Join(err, failed)
-	}
-	return err
+// Get returns the thread's adjustment on the semaphore of a.
+func (do Semop) Get(a Adjustment) (Adjustment, error) {
+	found, err := do.list(a.Set, a.Number, a.Number+1)
+	a.By = sum(found)
+	return a, err
 }
 
-// Touch makes the thread's process the last user (GETPID) of the semaphores of all, where it may alter them.
-func (do Semop) Touch(all []Adjustment) {
-	for _, a := range all {
-		value := valueOf(a.Set, a.Number)
-		_ = do(a.Set, shift(shift(nil, a.Number, value, 1), a.Number, value, -1))
+// Clear discards the thread's adjustment on the semaphore of a. It returns how much it has taken, even with an error.
+func (do Semop) Clear(a Adjustment) (int, error) {
+	taken, err := do.take(a.Set, a.Number, a.Number+1)
+	return sum(taken), err
+}
+
+// Put replaces the thread's adjustment on a semaphore.
+func (do Semop) Put(a Adjustment) error {
+	if _, err := do.Clear(a); err != nil || a.By == 0 {
+		return err
 	}
+	return do.add(a)
+}
+
+func sum(all []Adjustment) (by int) {
+	for _, a := range all {
+		by += a.By
+	}
+	return by
+}
+
+// Touch makes the thread's process the last user (GETPID) of the semaphore of a, if it may alter that.
+func (do Semop) Touch(a Adjustment) {
+	value := valueOf(a.Set, a.Number)
+	_ = do(a.Set, shift(shift(nil, a.Number, value, 1), a.Number, value, -1))
 }
 
 // scanSets calls scan for all semaphores that may have adjustments, in ranges that fit into one call of semop(2).

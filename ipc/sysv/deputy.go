@@ -52,7 +52,12 @@ const (
 	fieldOrigin                          // that process's original node
 	fieldOwnLife                         // the iod.Session with that node
 	fieldPeerLife
-	fieldNode // process.node
+	fieldNode   // process.node
+	fieldDaemon // the PID of the rexecd that is transferring an adjustment, or 0
+	fieldSet    // of that adjustment
+	fieldNumber
+	fieldTotal    // the sum of the process's and the deputy's
+	fieldFallback // see abandonTransfer
 )
 
 var errDeputyDead = errors.New("the helper process was killed")

@@ -5,7 +5,8 @@
 // (call.Home). On the home node, the kernel handles calls directly. On other nodes, calls are intercepted, and a proxy
 // process (deputy) on the home node executes them with the caller's credentials (deputy.go). The home node's kernel
 // therefore checks permissions, queues waiters and keeps SEM_UNDO adjustments (undo.go). A process hands its
-// adjustments to its proxy when it migrates from the home node, and takes them over when it migrates there.
+// adjustments to its proxy when it migrates from the home node, and takes them over when it migrates there
+// (transfer.go).
 //
 // A proxy must stop waiting when its caller dies, and waiter counts must include it (watched.go, guests.go,
 // waiters.go).

@@ -87,7 +87,9 @@ func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err er
 	h.API.Handle(api.MethodKeepUndo, api.Limited(true, api.Answers(s.undo.keep)))
 	h.API.Handle(api.MethodTakeUndo, api.Limited(true, api.Answers(s.undo.giveUp)))
 	h.API.Handle(api.MethodListUndo, api.Limited(true, api.Answers(s.undo.list)))
-	h.API.Handle(api.MethodClearUndo, api.Limited(true, api.Answers(s.undo.clear)))
+	h.API.Handle(api.MethodBeginUndo, api.Limited(true, api.Answers(s.undo.beginTransfer)))
+	h.API.Handle(api.MethodPendingUndo, api.Limited(true, api.Answers(s.undo.pendingTransfer)))
+	h.API.Handle(api.MethodEndUndo, api.Limited(true, api.Answers(s.undo.endTransfer)))
 	return s, nil
 }
 

@@ -91,6 +91,7 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 		if err := p.take(ctx, j.wait); err != nil {
 			return nil, err
 		}
+		p.deputy.abandonTransfer() // the process is running again
 		turn, yield := context.WithCancelCause(ctx)
 		if j.wait {
 			p.yield.Store(&yield)
@@ -105,8 +106,17 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 
 // keep serves api.MethodKeepUndo.
 func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, err error) {
+	p, err := u.acquire(ctx, of.PID)
+	if err == nil {
+		err = p.adjust(func(do sys.Semop) { rest, _ = do.Give(of.All) })
+	}
+	return rest, err
+}
+
+// acquire returns a process that is about to migrate, with its turn.
+func (u *undo) acquire(ctx context.Context, pid int32) (*process, error) {
 	for {
-		p, fresh, err := u.process(u.host.Self, of.PID, 0) // a refusal would lose the adjustments
+		p, fresh, err := u.process(u.host.Self, pid, 0) // a refusal would lose the adjustments
 		if err != nil {
 			return nil, err
 		}
@@ -118,47 +128,41 @@ func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, er
 			}
 		}
 		p.setNode(0)
-		err = p.adjust(func(do sys.Semop) { rest, _ = do.Give(of.All) })
-		return rest, err
+		return p, nil
 	}
 }
 
 // giveUp serves api.MethodTakeUndo.
 func (u *undo) giveUp(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
-	err = u.asDeputy(ctx, of.PID, u.host.Self, func(do sys.Semop) { all, _ = do.Take() }) // the deputy keeps the rest
+	err = u.asDeputy(ctx, of.PID, func(do sys.Semop) { all, _ = do.Take() }) // the deputy keeps the rest
 	return all, err
 }
 
 // list serves api.MethodListUndo, for a process that has arrived on this node.
 func (u *undo) list(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
-	err = u.asDeputy(ctx, of.PID, u.host.Self, func(do sys.Semop) { all, _ = do.List() })
+	err = u.asDeputy(ctx, of.PID, func(do sys.Semop) { all, _ = do.List() })
 	return all, err
 }
 
-// clear serves api.MethodClearUndo.
-func (u *undo) clear(ctx context.Context, of api.Undo) (none struct{}, failed error) {
-	err := u.asDeputy(ctx, of.PID, 0, func(do sys.Semop) { failed = do.Clear(of.All) })
-	return none, errors.Join(err, failed)
-}
-
-// asDeputy calls f as the deputy of a process, if it has one. node is where the process runs, or 0 if that is unknown.
-func (u *undo) asDeputy(ctx context.Context, pid int32, node id.Node, f func(sys.Semop)) error {
-	u.mu.Lock()
-	p := u.processes[processKey{id.PID(pid).Home(), pid}]
-	if u.mu.Unlock(); p == nil {
+// asDeputy calls f as the deputy of a process that runs on this node, if it has one.
+func (u *undo) asDeputy(ctx context.Context, pid int32, f func(sys.Semop)) error {
+	p := u.lookup(pid)
+	if p == nil {
 		return nil
 	}
 	if err := p.take(ctx, false); err != nil {
 		return err
 	}
-	p.setNode(node)
+	p.setNode(u.host.Self)
 	return p.adjust(f)
 }
+
+func ipcOwner() sys.Identity { return sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER} }
 
 // adjust lets f operate as the deputy, with the right to all sets, and ends the turn that the caller has.
 func (p *process) adjust(f func(sys.Semop)) (err error) {
 	defer func() { <-p.turn }()
-	if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err == nil {
+	if err = p.deputy.become(ipcOwner()); err == nil {
 		f(p.deputy.semop)
 	}
 	return err
@@ -253,7 +257,7 @@ func (u *undo) follow(p *process) {
 				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, heard, func(bool) {})
 			}
 		}
-		if watched(); u.ctx.Err() == nil { // else the next iod takes over
+		if watched(); u.ctx.Err() == nil && u.takeLastTurn(p) { // else the next iod takes over
 			u.apply(p)
 			u.unchecked.remove(p)
 		}
@@ -269,7 +273,7 @@ func (u *undo) follow(p *process) {
 	}, finish)
 }
 
-// apply applies the adjustments of a process that has ended, and forgets it.
+// apply applies the adjustments of a process that has ended, and forgets it. The caller has its turn.
 func (u *undo) apply(p *process) {
 	u.applying.Store(p.key, nil)
 	defer u.applying.Delete(p.key)
@@ -277,7 +281,6 @@ func (u *undo) apply(p *process) {
 	delete(u.processes, p.key)
 	_ = os.Remove(p.key.marker()) // a stale one only costs a question
 	u.mu.Unlock()
-	_ = p.take(context.Background(), false) // for good; nothing ends this wait
 	close(p.ended)
 	p.deputy.undoAll()
 	u.deputies.give(p.deputy)

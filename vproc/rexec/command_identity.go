@@ -56,12 +56,7 @@ type Places interface {
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.runner.c.Places != nil {
 		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
-		if undo := image.InheritUndo(int(spec.Place.PID)); undo != nil {
-			c.family.Undo = func(do sys.Semop) error {
-				c.dropStart() // the adjustments would be applied when the next rexecd kills the placeholder
-				return undo(do)
-			}
-		}
+		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
 		c.family.BeforeExec = c.journalBeforeExec
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {

@@ -100,6 +100,7 @@ func (m *Maker) Adopt(survivors []Survivor) {
 			}
 		}
 	}
+	m.reclaim()
 	m.endEarlier()
 	for pid, s := range m.all {
 		r, _ := proc.RelativesOf(pid)
@@ -116,6 +117,19 @@ func (m *Maker) Adopt(survivors []Survivor) {
 	}
 	if len(m.all) > 0 {
 		m.look()
+	}
+}
+
+// reclaim calls Config.Reclaim for the placeholders that were becoming processes.
+func (m *Maker) reclaim() {
+	for _, pid := range m.unclaimed() {
+		if m.c.Reclaim == nil || m.reportsHere(pid) {
+			continue
+		}
+		if err := m.c.Reclaim(context.Background(), pid); err != nil {
+			m.c.Log.Error("the SEM_UNDO adjustments of a starting command may be applied early",
+				"op", "standin", "pid", pid, "err", err)
+		}
 	}
 }
 

@@ -59,6 +59,8 @@ type Config struct {
 	// Changed, if set, is told that a process is a stand-in from now on, or is none any
 	// more. It must not block.
 	Changed func(pid int32, is bool)
+	// Reclaim, if set, undoes Family.Undo for a placeholder of the previous daemon that is about to be killed.
+	Reclaim func(ctx context.Context, pid int) error
 	// LocalView is the name of the environment variable with which a process gets a
 	// view that stand-ins do not have; see vproc/spawn.
 	LocalView string
