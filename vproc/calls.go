@@ -68,6 +68,21 @@ func (s *Space) watchOutage(r *call.Request) (occurred func() bool) {
 	return func() bool { return !before.OK || poll.Closed(changed) }
 }
 
+// awaitOutage implements remote.Config.AwaitOutage.
+func (s *Space) awaitOutage(ctx context.Context) bool {
+	for {
+		serving, changed := s.cluster.Serving().Get()
+		if !serving.OK {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
 // Serve handles intercepted system calls until ctx ends. Calls wait until this node serves, because it does not know
 // the other nodes before that.
 func (s *Space) Serve(ctx context.Context) error {

@@ -154,7 +154,7 @@ func Open(c Config) (s *Space, err error) {
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
 		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal, Helper: isHelper, Spread: where.Spread,
-		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
+		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load, AwaitOutage: s.awaitOutage,
 	}); err != nil {
 		return nil, err
 	}

@@ -40,7 +40,7 @@ func (m *Remote) ask(ctx context.Context, n id.Node, a ask) (reply call.Reply, t
 		if !m.up(n) {
 			return call.Reply{Errno: unix.ESRCH}, 0 // with the node its processes have ended
 		}
-		if !again(err) {
+		if !again(err) && ctx.Err() == nil {
 			m.log.Error("a call to another node failed", "op", a.r.Nr.String(), "peer", n, "err", err)
 			return call.Reply{Errno: errnoFor(err)}, 0
 		}

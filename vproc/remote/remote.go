@@ -52,6 +52,8 @@ type Config struct {
 	Lives func(pid id.PID) (n id.Node, ok bool)
 	// Spread, if set, reports whether a process group that was created here may have members on other nodes.
 	Spread func(group id.PID) bool
+	// AwaitOutage, if set, waits until this node has no lease. It returns false if ctx ends first.
+	AwaitOutage func(ctx context.Context) bool
 	// Forsaken, if set, is asked when a process is not where it lives: true means that only its surrogate
 	// here is left, which gets what is sent to it from now on.
 	Forsaken func(pid id.PID) bool

@@ -14,15 +14,29 @@ import (
 // toMany is for a call that means a group, a user or everyone: first the other
 // nodes, all at once, then this one.
 func (m *Remote) toMany(ctx context.Context, r *call.Request, t call.Target) call.Outcome {
-	replies := m.askOthers(ctx, r)
-	if slices.ContainsFunc(replies, func(one call.Reply) bool { return one.Errno == unix.ETIMEDOUT }) &&
-		m.spansNodes(r, t) {
+	asking, done := m.whileNeeded(ctx, r, t)
+	all := m.askOthers(asking, r)
+	done()
+	replies := slices.DeleteFunc(all, func(one call.Reply) bool { return one.Errno == unix.ETIMEDOUT })
+	if len(replies) < len(all) && m.spansNodes(r, t) {
 		return call.Fail(unix.ETIMEDOUT) // success on this node must not hide the missed members
 	}
 	if reply, ok := m.here(ctx, r, t, combine(r, replies)); ok {
 		return call.Outcome{Reply: reply}
 	}
 	return call.Outcome{Continue: true}
+}
+
+// whileNeeded returns a context that ends when this node has no lease, unless t spans nodes. done must be called.
+func (m *Remote) whileNeeded(ctx context.Context, r *call.Request, t call.Target) (_ context.Context, done func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if m.cfg.AwaitOutage != nil && m.cfg.AwaitOutage(ctx) && !m.spansNodes(r, t) {
+			cancel()
+		}
+	})
+	return ctx, func() { cancel(); wg.Wait() }
 }
 
 // spansNodes reports whether t may include processes on other nodes. Calls to a process group that has never left this
