@@ -33,6 +33,20 @@ func (n Notes) Drop(pid int32) {
 	}
 }
 
+// Text returns the text of a note, even if its process no longer exists.
+func (n Notes) Text(pid int32) string {
+	note, _ := os.Readlink(n.path(pid))
+	return note[:max(strings.LastIndexByte(note, ' '), 0)]
+}
+
+// Move moves a note to another directory, which it creates if necessary.
+func (n Notes) Move(pid int32, to Notes) error {
+	if err := os.MkdirAll(to.Dir, 0o700); err != nil {
+		return err
+	}
+	return os.Rename(n.path(pid), to.path(pid))
+}
+
 func (n Notes) path(pid int32) string { return filepath.Join(n.Dir, strconv.Itoa(int(pid))) }
 
 // Each calls f with every process that still lives, and drops the others. The pidfd is f's.

@@ -27,18 +27,30 @@ func WriteMemory(tid int, addr uint64, b []byte) error {
 	return err
 }
 
-// AwaitStop waits for the next stop of a tracee, and takes that. If it has ended instead, stopped is false, and its
-// parent hears nothing until the tracer calls wait(2).
-func AwaitStop(pid int) (ws unix.WaitStatus, stopped bool, err error) {
-	const trapped, offStatus = 4, 24 // CLD_TRAPPED, below which are the ends; of si_status
-	for {
-		var info unix.Siginfo
-		if err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil); err != nil ||
-			info.Code < trapped {
-			return 0, false, err
-		}
-		if unix.Waitid(unix.P_PID, pid, &info, unix.WSTOPPED|unix.WNOHANG|unix.WALL, nil) == nil && info.Signo != 0 {
-			return unix.WaitStatus(*(*uint32)(unsafe.Add(unsafe.Pointer(&info), offStatus))<<8 | 0x7f), true, nil
-		}
+// AwaitStop waits until a tracee has stopped or ended, and leaves that event pending. Of an end, the status shows only
+// whether a signal has caused it, and which. The parent hears nothing until the tracer calls wait(2).
+func AwaitStop(pid int) (unix.WaitStatus, error) {
+	var info unix.Siginfo
+	err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil)
+	return statusOf(&info), err
+}
+
+// TakeStop takes a pending stop, and returns 0 if there is none. The kernel sets info.Signo in the same call. Until
+// then, the death of the tracer would deliver the signal of that stop (wait_task_stopped in kernel/exit.c).
+func TakeStop(pid int, info *unix.Siginfo) unix.WaitStatus {
+	if unix.Waitid(unix.P_PID, pid, info, unix.WSTOPPED|unix.WNOHANG|unix.WALL, nil) != nil {
+		return 0
 	}
+	return statusOf(info)
+}
+
+func statusOf(info *unix.Siginfo) unix.WaitStatus {
+	const killed, trapped, offStatus = 2, 4, 24 // CLD_KILLED; CLD_TRAPPED, below which are the ends; of si_status
+	switch status := *(*unix.WaitStatus)(unsafe.Add(unsafe.Pointer(info), offStatus)); {
+	case info.Code >= trapped:
+		return status<<8 | 0x7f
+	case info.Code >= killed:
+		return status
+	}
+	return 0
 }

@@ -117,12 +117,12 @@ func (w *Worker) program(fds ...int) {
 	w.loop[stepAwait].repeat = loopSteps
 }
 
-// Begin requests a call of read(2) or write(2). r must have been reset, and b must not belong to Go. Both are in use
-// until Wait has returned something other than EINTR, or Close has returned.
-func (w *Worker) Begin(nr uintptr, b []byte, r *Receipt) {
+// Begin requests a call of pwrite(2), or another that takes the first of its arguments. r must have been reset, and b
+// must not belong to Go. Both are in use until Wait has returned something other than EINTR, or Close has returned.
+func (w *Worker) Begin(nr uintptr, b []byte, offset int64, r *Receipt) {
 	w.loop[stepMark].ret = &r.started
 	w.loop[stepCall] = op{nr: uint64(nr), ret: &r.result,
-		args: [6]uint64{workerFile, address(unsafe.SliceData(b)), uint64(len(b))}}
+		args: [6]uint64{workerFile, address(unsafe.SliceData(b)), uint64(len(b)), uint64(offset)}}
 	if _, err := w.socket.Write([]byte{0}); err != nil {
 		_ = Control(w.pidfd, killAndWait) // Wait reports it
 	}

@@ -21,7 +21,7 @@ func TestRexecdKilledInCalls(t *testing.T) {
 	seed := cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32()))
 	rounds := cmp.Or(os.Getenv("SSI_TEST_CRASHES"), fmt.Sprint(harness.Rounds(0, 30)))
 	t.Logf("SSI_TEST_SEED=%s", seed)
-	c := harness.StartOneRoot(t, 3, "crashpoints.py", "commandcrashes.py")
+	c := harness.StartOneRoot(t, 3, "crashpoints.py", "commandcrashes.py", "sysv.py")
 	for _, n := range harness.FirstNodes(3) {
 		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s killer %d </dev/null >/dev/null 2>&1", program, n))
 		c.WaitConsoleOutput(n, "ss -Htln", ":7301")

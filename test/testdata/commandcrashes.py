@@ -9,6 +9,7 @@ import fcntl
 import os
 import random
 import re
+import signal
 import socket
 import subprocess as sp
 import sys
@@ -16,14 +17,23 @@ import tempfile
 import termios
 
 import crashpoints
+import sysv
 from crashpoints import TIMEOUT, libc, read
 
-TRANSFERS = {0: "read", 1: "write", 8: "lseek", 275: "splice"}
-OTHERS = {3: "close", 42: "connect", 46: "sendmsg", 47: "recvmsg", 48: "shutdown", 307: "sendmmsg",
+TRANSFERS = {0: "read", 1: "write", 8: "lseek", 275: "splice", 327: "read", 328: "write"}
+OTHERS = {3: "close", 42: "connect", 46: "sendmsg", 47: "recvmsg", 48: "shutdown", 74: "fsync", 307: "sendmmsg",
           319: "memfd_create", 424: "signal", 435: "clone3", 438: "pidfd_getfd"}
 FILES = {"/tmp/": "file", "pipe:": "pipe", "socket:": "socket", "/dev/pt": "tty", "/dev/tty": "tty"}
 LINES = [b"line %06d\n" % n for n in range(4)]
 entered = {}
+
+
+def peek(tid, address, size):
+    try:
+        with open(f"/proc/{tid}/mem", "rb") as memory:
+            return os.pread(memory.fileno(), size, address)
+    except OSError:
+        return b""
 
 
 def call_name(tid):
@@ -39,6 +49,14 @@ def call_name(tid):
     number, fd, argument, size = entered.pop(tid, [None] * 4)
     if (number, argument, info[3]) == (424, 40, 0):
         return "queue"
+    if (number, argument) == (62, signal.SIGINT):
+        return "interrupt"
+    if number == 42 and b"iod" in peek(tid, argument, size):
+        return "iod"
+    if number == 101 and fd == 24 and crashpoints.injected_call(argument) == "semop":
+        return "semop"
+    if number == 247 and peek(tid, size + 24, 4) == bytes([40, 0, 0, 0]):  # si_status
+        return "catch"
     if number not in TRANSFERS:
         return OTHERS.get(number)
     try:
@@ -153,7 +171,63 @@ raise SystemExit(7)'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
     finish(command)
 
 
+def interrupt():
+    """The command counts the signals of its terminal."""
+    master, slave = os.openpty()
+    command = start("""exec /usr/bin/python3 -Suc 'from _signal import *
+pthread_sigmask(SIG_BLOCK, [SIGINT, 41]); print()
+while sigwait([SIGINT, 41]) == SIGINT: print(end="x")
+raise SystemExit(7)'""", stdin=sp.DEVNULL, stdout=sp.PIPE, start_new_session=True,
+                    preexec_fn=lambda: fcntl.ioctl(slave, termios.TIOCSCTTY, 0))
+    expect(read(command.stdout.fileno(), 1), b"\n")
+    os.write(master, b"\3")
+    expect(read(command.stdout.fileno(), 1), b"x")
+    os.kill(command.pid, 41)
+    expect(read(command.stdout.fileno(), 1), b"")
+    finish(command)
+    os.close(master)
+    os.close(slave)
+
+
+def python(script, **options):
+    return sp.Popen([sys.executable, "-BSuc", "from sysv import *\n" + script], cwd="/srv", stdin=sp.PIPE,
+                    stdout=sp.PIPE, bufsize=0, **options)
+
+
+def undo(home, *route):
+    """A process with an adjustment migrates along a route, or else executes a command on node 2."""
+    s = sysv.there(home, "call('semget', 0, 1, 0o600)")
+    sysv.semop(s, (0, 20, 0))
+    rest = f"print(); input(); semop({s}, (0, 1, UNDO)); print(); input(); sys.exit(7)"
+    if not route:
+        rest = f"os.execvp('onnode', ['onnode', '2', sys.executable, '-BSuc', 'from sysv import *; {rest}'])"
+    command = python(f"semop({s}, (0, -5, UNDO)); {rest}")
+    for nodes, value in (route, 15), ([], 16):
+        expect(read(command.stdout.fileno(), 1), b"\n")
+        for node in nodes:
+            sp.run(["migrate", str(node), str(command.pid)], capture_output=True)  # a crash can abort it
+        expect(sysv.values(s, 1), (value,))
+        command.stdin.write(b"\n")
+    finish(command)
+    expect(sysv.values(s, 1), (20,))
+    sysv.call("semctl", s, 0, sysv.RMID)
+
+
+def served():
+    """A migrated process uses a file whose offset it shares."""
+    with tempfile.NamedTemporaryFile(buffering=0) as f:
+        os.pwrite(fd := f.fileno(), b"abcd", 0)
+        command = python(f"print(); input(); os.write({fd}, os.read({fd}, 2)); os.fsync({fd}); sys.exit(7)",
+                         pass_fds=[fd], user=4242)
+        expect(read(command.stdout.fileno(), 1), b"\n")
+        sp.run(["migrate", "2", str(command.pid)], capture_output=True)
+        command.stdin.write(b"\n")
+        finish(command)
+        expect((f.tell(), os.pread(fd, 9, 0)), (4, b"abab"))
+
+
 # Each case has the calls, by node, in which it must always be interrupted. Further rounds choose among all calls.
+# A name means the last such call, and NAME-1 the one before it.
 CASES = {
     "file": (file, {1: ["write-line"]}),
     "pipe": (pipe, {1: ["write-line"]}),
@@ -163,15 +237,22 @@ CASES = {
     "descendant": (descendant, {1: ["memfd_create", "connect", "lseek-file", "splice-pipe"]}),
     "unplaced": (unplaced, {2: ["recvmsg"]}),
     "unplaced-tty": (lambda: typing("-l"), {2: ["recvmsg"]}),
-    "signals": (signals, {2: ["queue"]}),
+    "signals": (signals, {1: ["catch", "catch-1"], 2: ["queue"]}),
     "held-signals": (lambda: signals(2), {2: ["queue"]}),
+    "interrupt": (interrupt, {2: ["interrupt"]}),
+    "served": (served, {1: ["read-file", "write-file", "fsync"]}),
+    "undo-caller": (lambda: undo(1), {1: ["iod-1"]}),
+    "undo-start": (lambda: undo(2), {2: ["iod", "iod-2"]}),
+    "undo-leave": (lambda: undo(1, 2), {1: ["iod-1", "iod-2"]}),
+    "undo-arrive": (lambda: undo(2, 2), {2: ["iod", "iod-2"]}),
+    "undo-return": (lambda: undo(1, 2, 1), {1: ["iod-1"]}),
 }
 
 
-def kill_in_last(play, victim, call, count):
+def kill_in_last(play, victim, call, count, back):
     """Kills the daemon in the last call of a kind. Their count varies, because transfers may coalesce."""
     for _ in range(10):
-        calls = play(victim, call, count)
+        calls = play(victim, call, max(count - back, 1))
         if calls["killed"]:
             return
         count = max(calls[call], 1)
@@ -205,9 +286,10 @@ def driver(seed, rounds, pattern):
 
         for victim, names in points.items():
             calls = play(victim, "none", 1)
-            for call in names:
+            for point in names:
+                call, back = re.fullmatch(r"(.*?)(?:-(\d))?", point).groups(0)
                 assert calls[call], f"no {call} in {calls}"
-                kill_in_last(play, victim, call, calls[call])
+                kill_in_last(play, victim, call, calls[call], int(back))
             for call in random.choices(sorted(calls), k=rounds):
                 play(victim, call, random.randint(1, calls[call]))
     print(f"survived {killers.kills} crashes")

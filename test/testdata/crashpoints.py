@@ -34,7 +34,7 @@ CALLS = {1: "write", 3: "close", 18: "pwrite", 42: "connect", 46: "sendmsg", 48:
          307: "sendmmsg", 319: "memfd_create", 424: "pidfd_send_signal"}
 REQUESTS = {7: "cont", 17: "detach", 24: "syscall", 0x4200: "setoptions", 0x4205: "setregset", 0x4206: "seize",
             0x420B: "setsigmask"}
-INJECTED = {"59": "execve", "126": "capset", "297": "sigqueue", "317": "seccomp", "435": "clone3"}
+INJECTED = {"59": "execve", "65": "semop", "126": "capset", "297": "sigqueue", "317": "seccomp", "435": "clone3"}
 # The killer on node 1 renames a directory at each crash. It finds the shared root through a link.
 ROOT, DIRECTORY, RENAMED = "/run/crashroot", "/srv/crash", "/srv/crash.renamed"
 # The steps of each scenario, and for each victim the calls of the last step at which it is always killed. A step is a

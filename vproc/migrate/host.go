@@ -58,8 +58,6 @@ type Incoming interface {
 
 	// ForwardChildSignals makes signals sent through the process's pidfds reach its remote children.
 	ForwardChildSignals(dump *image.Process) error
-	// Recoverable reports whether the next rexecd could take over the command.
-	Recoverable() bool
 	// Signal delivers the signal in the payload of a KindInfo frame.
 	Signal(data []byte)
 	// Serve serves the link to the caller after the commit, until the link ends. awaitSignals must block until there

@@ -37,7 +37,7 @@ func arrivalKey(q CommitQuery) string { return string(q.Session.Token[:]) }
 // beginRecord stores the sockets of a process that can survive a crash, and reports whether it has.
 func (t *target) beginRecord(dump *image.Process) bool {
 	inode, err := inodeOf(id.PID(t.pid))
-	if err != nil || !t.cmd.Recoverable() || !t.engine.checkStored(t.Store(arrivalKey(t.query))) {
+	if err != nil || !t.engine.checkStored(t.Store(arrivalKey(t.query))) {
 		return false
 	}
 	t.record = t.engine.shelf.NewRecord()

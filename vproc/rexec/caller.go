@@ -39,6 +39,7 @@ type caller struct {
 	hosted       *hostedCaller    // the same as self, if rexecd hosts the caller
 	wanted       chan struct{}    // if not nil, input is sent only after a signal on it; capacity 1
 	saved        *persist.Caller  // nil unless rexecd runs the caller
+	firstSignal  uint64           // the number in saved of the first signal that self catches
 	stdin        *os.File         // nil unless Options.Stdin is a file
 	stdout       *os.File
 	stderr       *os.File

@@ -12,7 +12,6 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
-	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -29,7 +28,6 @@ func (c *caller) catchSignals() (signals <-chan caughtSignal, stop func(), err e
 	if err != nil {
 		return nil, nil, fmt.Errorf("signals: %w", err)
 	}
-	saved, number := c.saved.Signals()
 	out, done := make(chan caughtSignal, signalBuffer), make(chan struct{})
 	queue := func(s caughtSignal) {
 		if s.info.Signal == unix.SIGCONT {
@@ -44,18 +42,22 @@ func (c *caller) catchSignals() (signals <-chan caughtSignal, stop func(), err e
 	var g sync.WaitGroup
 	g.Go(func() {
 		defer close(out)
-		for i, info := range saved {
-			queue(caughtSignal{info, number + uint64(i)})
-		}
+		number := c.firstSignal
 		for info, err := next(); err == nil && !poll.Closed(done); info, err = next() {
-			if info.Signal == unix.SIGCONT && (c.hosted == nil || !protocol.IsClusterPID(info.PID)) {
+			if info.Signal == unix.SIGCONT && c.hosted == nil || isWakeup(&info) {
 				poll.Wake(c.cont)
 			} else {
-				queue(caughtSignal{info, c.saved.AddSignal(info)})
+				queue(caughtSignal{info, number})
+				number++
 			}
 		}
 	})
 	return out, func() { close(done); end(); g.Wait() }, nil
+}
+
+// isWakeup reports whether a signal is a SIGCONT from the kernel or a daemon. It is neither queued nor recorded.
+func isWakeup(info *sys.Siginfo) bool {
+	return info.Signal == unix.SIGCONT && !protocol.IsClusterPID(info.PID)
 }
 
 func (c currentProcess) catch() (next func() (sys.Siginfo, error), end func(), err error) {
@@ -101,7 +103,7 @@ func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
 }
 
 // signalBuffer is how many signals may come before the SIGCONT that suspend waits for.
-const signalBuffer = persist.MaxSignals / 2
+const signalBuffer = 64
 
 // firstRealTime is SIGRTMIN in the C library, which reserves two signals.
 const firstRealTime = 34

@@ -32,6 +32,7 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate
 	if r.store, err = keeper.NewShelf(); err != nil {
 		return err
 	}
+	r.intermediates.recoverKills()
 	locks := r.recoverLocks(keep)
 	commands := r.loadAll(keep, locks)
 	intermediates := r.intermediates.findInherited(commands, migrations.Restoring)

@@ -24,6 +24,7 @@ import (
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/surrogate"
@@ -38,7 +39,8 @@ type hostedCaller struct {
 	known [][]byte           // siginfo_t of pending signals that the migrated process already has
 	kept  []int              // the descriptors that the surrogate keeps
 
-	brokenPipe [3]time.Time // when KindBrokenPipe was sent for each stream; owned by receive
+	unsent     []sys.Siginfo // the signals that the previous rexecd has left
+	brokenPipe [3]time.Time  // when KindBrokenPipe was sent for each stream; owned by receive
 
 	ownSignals atomic.Uint64 // mask of signals that rexecd sent and must not forward; see signalJob
 	ready      chan struct{}
@@ -46,6 +48,7 @@ type hostedCaller struct {
 	returning  atomic.Bool   // the process is returning home
 	ended      chan struct{} // closed when the caller has ended
 	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
+	quiet      chan struct{} // closed when the caller no longer forwards the streams
 }
 
 // callerHost runs callers on behalf of this node's surrogates.
@@ -65,7 +68,7 @@ type callerHost struct {
 // start runs the caller for a new or recovered surrogate. conn may be nil.
 func (ch *callerHost) start(j *journal, known [][]byte, conn net.Conn) {
 	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
-		dead: make(chan struct{})}
+		dead: make(chan struct{}), quiet: make(chan struct{})}
 	ch.mu.Lock()
 	ch.byPID[j.PID] = h
 	ch.mu.Unlock()
@@ -113,11 +116,19 @@ func (h *hostedCaller) location() (_ id.Node, placed bool) {
 func (h *hostedCaller) serve(conn net.Conn) (err error) {
 	h.finishRelink(h.host.forwarded)
 	stream := h.state.Stream()
-	if conn != nil {
-		_ = stream.Attach(conn, 0) // cannot fail, since nothing was sent
-	}
 	defer func() { _ = stream.Close() }() // after the surrogate exits, so that the relay sees the reason
-	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
+	quiet := sync.OnceFunc(func() { close(h.quiet) })
+	defer quiet()
+	var firstSignal uint64
+	h.unsent, firstSignal = h.state.Signals()
+	h.p, err = surrogate.Hold(int(h.PID), surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal})
+	if conn != nil && err != nil {
+		_ = conn.Close()
+	} else if conn != nil {
+		_, _ = conn.Write([]byte{1}) // see shrinkRequest; on failure the caller reconnects
+		_ = stream.Attach(conn, 0)   // cannot fail, since nothing was sent
+	}
+	if err == nil {
 		if !h.Migrated { // a process that has migrated took its locks along
 			h.kept = surrogate.Lockable(int(h.PID))
 		}
@@ -127,16 +138,18 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 			h.p.BeforeDeath(h.killCommandFirst)
 		}
 		h.makeCaller(stream)
+		h.firstSignal = firstSignal
 	}
 	if close(h.ready); err != nil {
 		return err
 	}
 	if ws, finished := h.state.Finished(); finished {
+		quiet()
 		h.exit(ws)
 		return nil
 	}
 	status, err := h.runCaller()
-	if poll.Closed(h.dead) {
+	if quiet(); poll.Closed(h.dead) {
 		<-h.p.Done()
 	}
 	switch {
@@ -164,11 +177,14 @@ func (h *hostedCaller) exit(ws unix.WaitStatus) {
 	h.drop()
 }
 
-// surrogateEnded delays the parent until the command has ended and System V IPC has cleaned up.
-func (h *hostedCaller) surrogateEnded() {
+// surrogateEnded delays the parent until the command has ended, no write of its output is in progress, and System V
+// IPC has cleaned up.
+func (h *hostedCaller) surrogateEnded(bool) {
 	if close(h.dead); !h.exited.Load() {
 		h.awaitCommandEnd()
 	}
+	<-h.quiet
+	h.state.StopWorkers()
 	h.host.cleanUpIPC(h.PID)
 }
 
@@ -268,25 +284,33 @@ func (h *hostedCaller) dial(context.Context) (*api.Client, error) {
 	return api.NewClient(conn.(*net.UnixConn)), nil
 }
 
+// recordSignal implements surrogate.Hooks.Signal.
+func (h *hostedCaller) recordSignal(raw []byte, take func(*unix.Siginfo)) bool {
+	info := sys.DecodeSiginfo(raw)
+	switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
+	case i >= 0:
+		h.known = slices.Delete(h.known, i, i+1)
+	case protocol.IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID:
+	// SIGURG comes from the Go runtime
+	case int(info.PID) == os.Getpid() && h.ownSignals.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
+	default:
+		return isWakeup(&info) || h.state.AddSignal(info, take)
+	}
+	return false
+}
+
 func (h *hostedCaller) catch() (next func() (sys.Siginfo, error), end func(), err error) {
 	stop := make(chan struct{})
-	next = func() (sys.Siginfo, error) {
-		for {
-			raw, err := h.p.Next(stop)
-			if err != nil {
-				return sys.Siginfo{}, err
-			}
-			info := sys.DecodeSiginfo(raw)
-			switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
-			case i >= 0:
-				h.known = slices.Delete(h.known, i, i+1)
-			case protocol.IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID:
-			// SIGURG comes from the Go runtime
-			case int(info.PID) == os.Getpid() && h.ownSignals.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
-			default:
-				return info, nil
-			}
+	next = func() (info sys.Siginfo, _ error) {
+		if len(h.unsent) > 0 {
+			info, h.unsent = h.unsent[0], h.unsent[1:]
+			return info, nil
 		}
+		raw, err := h.p.Next(stop)
+		if err != nil {
+			return info, err
+		}
+		return sys.DecodeSiginfo(raw), nil
 	}
 	return next, func() { close(stop) }, nil
 }
@@ -310,6 +334,8 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 			if e.kind != protocol.KindStopped { // another process has continued or killed the command
 				h.deferred, woken = &e, true
 			}
+		case <-h.dead:
+			return true
 		case <-h.p.Done():
 			return true
 		case <-h.host.ctx.Done():
@@ -338,12 +364,15 @@ func (h *hostedCaller) release() {
 // signalJob sends a signal from the caller's terminal to the command's process group. Surrogates in that group do not
 // forward it back to the caller's node.
 func (ch *callerHost) signalJob(c *command, sig unix.Signal) {
+	once := c.journal.ForFrame()
 	ch.mu.Lock()
 	for _, h := range ch.byPID {
 		if own, _ := proc.RelativesOf(h.PID); own.Group == c.identity.Group && h.placedOn(c.from) {
 			h.ownSignals.Or(1 << (sig - 1))
+			once = persist.Unrecorded // the surrogate recognizes the signal by this daemon's PID
 		}
 	}
 	ch.mu.Unlock()
-	_ = unix.Kill(-int(c.identity.Group), sig)
+	_, _ = once(sys.Identity{Self: true},
+		sys.Call{Nr: unix.SYS_KILL, Args: [6]uint64{uint64(-c.identity.Group), uint64(sig)}})
 }

@@ -2,6 +2,8 @@ package rexec
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"slices"
 	"time"
 
@@ -49,9 +51,42 @@ func (env *daemonEnv) signalOn(node id.Node, pid id.PID, sig unix.Signal) lifecy
 			return lifecycle.Unanswered
 		case reply.Results[0].Errno == unix.ESRCH:
 			return lifecycle.Gone
+		case sig == unix.SIGKILL:
+			return env.killAnswer(node, pid, nil)
 		}
 		return lifecycle.Delivered
 	})
+}
+
+// killAnswer returns what is known of a process, given the result of sending it SIGKILL. It may still be completing a
+// system call. A zombie counts as gone, because a stopped parent on that node would not reap it.
+func (env *daemonEnv) killAnswer(node id.Node, pid id.PID, result error) lifecycle.Answer {
+	if errors.Is(result, unix.ESRCH) {
+		return lifecycle.Gone
+	} else if result != nil {
+		return lifecycle.Unanswered
+	}
+	ctx, cancel := context.WithTimeout(env.ctx, controlTimeout)
+	defer cancel()
+	c, err := api.Dial(ctx)
+	if err != nil {
+		return lifecycle.Delivered
+	}
+	defer func() { _ = c.Close() }()
+	exited := false
+	_ = c.Stream(ctx, api.ProcessList, api.ListProcesses{Node: node, PIDs: []id.PID{pid}},
+		func(reply json.RawMessage) error { // after an error, the caller asks again
+			var batch api.ProcessBatch
+			err := json.Unmarshal(reply, &batch)
+			for _, p := range batch.Processes {
+				exited = p.State == "Z" && p.Threads <= 1
+			}
+			return err
+		})
+	if exited {
+		return lifecycle.Gone
+	}
+	return lifecycle.Delivered
 }
 
 // signalCommand signals a placed command without its link. Other commands cannot be found, and count as ended.
@@ -95,7 +130,7 @@ func (h *hostedCaller) awaitCommandEnd() {
 		} else {
 			answer = h.revoke()
 		}
-		if answer.ReleasesParent(sig) {
+		if answer.ReleasesParent() {
 			return
 		}
 	}

@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
@@ -26,6 +28,7 @@ import (
 // A process that only represents a command becomes a minimal surrogate (package surrogate) while it waits for the
 // reply to its request. The node daemon sends rexecd a length (4 bytes) and a shrinkRequest as JSON. If rexecd replies
 // with a byte, the connection then belongs to the hosted caller. If rexecd closes it, the process continues unchanged.
+// The request is sent on only afterwards, because nothing delays the parent of a killed caller that is not hosted.
 
 // shrinkRequest asks rexecd to turn a caller into a surrogate.
 type shrinkRequest struct {
@@ -39,10 +42,14 @@ type shrinkRequest struct {
 // maxCmdline is how many bytes of its command line a surrogate keeps. They must fit in a page with other data.
 const maxCmdline = 1024
 
-// shrink asks rexecd to host a caller. It returns the connection to the hosted caller, or nil.
-func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request, unlocked bool) net.Conn {
-	if in.Small == nil || req.Spec.Place.PID == 0 || !s.daemon.connected() {
-		return nil
+// shrinkAttempts is how often rexecd must close the connection before that counts as a refusal, and not as a crash.
+const shrinkAttempts = 3
+
+// shrink asks rexecd to host a caller, and waits if rexecd is restarting. It returns the connection to the hosted
+// caller, or nil if the caller stays as it is. After an error, the request must not be sent.
+func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request, unlocked bool) (net.Conn, error) {
+	if in.Small == nil || req.Spec.Place.PID == 0 || surrogate.Is(int(peer.PID)) {
+		return nil, nil
 	}
 	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in, Unlocked: unlocked,
 		Caller: protocol.CallerInfo{
@@ -52,18 +59,31 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 			Streams: [3]bool{in.Files&protocol.NoStdin == 0, true, true}}}
 	text, err := json.Marshal(o)
 	if err != nil {
-		return nil
+		return nil, err
 	}
+	for range shrinkAttempts {
+		if conn := s.requestShrink(text); conn != nil {
+			return conn, nil
+		}
+		// A caller that has become a surrogate repeats its request.
+		if program := proc.Program(int(peer.PID)); program == "" || program == surrogate.Name || s.closing() {
+			return nil, errno.New(errno.Unavailable, "", s.c.Node, "%w", api.ErrEnded)
+		}
+	}
+	return nil, nil
+}
+
+// requestShrink sends an encoded shrinkRequest. It returns nil unless rexecd accepts it.
+func (s *Server) requestShrink(text []byte) net.Conn {
 	conn, err := s.daemon.dial(protocol.ConnShrink, 0)
 	if err != nil {
 		return nil
 	}
-	// If the process becomes a surrogate after the deadline, it was frozen meanwhile, and its caller reconnects.
-	_ = conn.SetDeadline(time.Now().Add(controlTimeout))
+	defer context.AfterFunc(s.ctx, func() { _ = conn.Close() })()
 	if _, err = conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)); err == nil {
 		_, err = conn.Read(make([]byte, 1))
 	}
-	if err != nil || conn.SetDeadline(time.Time{}) != nil {
+	if err != nil {
 		_ = conn.Close()
 		return nil
 	}
@@ -88,7 +108,6 @@ func (ch *callerHost) shrink(conn net.Conn) {
 		return
 	}
 	_ = conn.SetDeadline(time.Time{})
-	_, _ = conn.Write([]byte{1}) // on failure the caller reconnects
 	ch.start(j, nil, conn)
 }
 

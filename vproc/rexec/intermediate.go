@@ -150,15 +150,22 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 		record += r.command.p.session
 	}
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
+		it.noteKillable(signals, pidfd)
 		_, _ = it.procs.records.Put(r.pid, pidfd, record), unix.Close(pidfd)
 	}
 	it.borrowed().Drop(r.pid)
-	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
+	p, err := surrogate.Hold(int(r.pid), surrogate.Hooks{Ended: func(killed bool) {
+		if killed {
+			signals.kill()
+		}
+		it.cleanUpIPC(r.pid)
+	}})
 	if err != nil {
-		it.log.Warn("cannot hold an intermediate surrogate; local relatives will see the process as killed",
+		it.log.Warn("cannot hold an intermediate surrogate; killing its process",
 			"op", "migrate", "err", err)
 		_ = unix.Kill(int(r.pid), unix.SIGKILL)
 		it.forget(r, true)
+		it.tasks.Go(func() { signals.kill() })
 		return
 	}
 	_ = p.Shed(surrogate.Name) // fails only if the process was killed
@@ -168,7 +175,8 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 		for it.collect(r, p) {
 			signals.forwardNext(p)
 		}
-		signals.forwardRest(p)
+		for signals.forwardNext(p) { // the signals that remain after an exit or a release
+		}
 	})
 }
 
@@ -211,11 +219,13 @@ func (it *intermediateTable) collectAll() {
 
 // end makes a held intermediate surrogate exit with status ws. r.mu must be held.
 func (it *intermediateTable) end(r *intermediate, ws unix.WaitStatus) {
+	it.killable().Drop(r.pid)
 	r.p.Swap(nil).Exit(ws)
 	it.forget(r, true)
 }
 
 func (it *intermediateTable) forget(r *intermediate, ended bool) {
+	it.killable().Drop(r.pid)
 	it.mu.Lock()
 	delete(it.byPID, r.pid)
 	it.mu.Unlock()

@@ -104,16 +104,7 @@ func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	return true
 }
 
-// forwardRest forwards the remaining signals of a surrogate that has exited or been released.
-func (s *signalForwarder) forwardRest(p *surrogate.Process) {
-	for s.forwardNext(p) {
-	}
-	if p.Killed() { // the parent believes that the process was killed
-		s.forward(p, unix.SIGKILL)
-	}
-}
-
-// forward sends a signal. It retries if the signal certainly did not arrive, or if a duplicate is harmless.
+// forward sends a signal. It retries if the signal certainly did not arrive.
 func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 	ctx, cancel := context.WithTimeout(s.env.ctx, signalTimeout)
 	defer cancel()
@@ -123,7 +114,7 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 			return
 		}
 		var again bool
-		if again, err = s.send(ctx, sig); err == nil || errors.Is(err, unix.ESRCH) && poll.Closed(p.Done()) {
+		if _, again, err = s.send(ctx, sig); err == nil || errors.Is(err, unix.ESRCH) && poll.Closed(p.Done()) {
 			return
 		} else if !again {
 			break
@@ -133,24 +124,25 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 		"op", "rexec", "pid", s.pid, "signal", sig, "err", err)
 }
 
-// send makes one request to the node daemon, and reports whether a retry is safe.
-func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (again bool, err error) {
+// send makes one request, and returns the process's node, if known, and whether a retry is safe.
+func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (node id.Node, again bool, err error) {
 	var c *api.Client
 	if err := sys.As(s.user, func() (err error) { c, err = api.Dial(ctx); return err }); err != nil {
-		return true, err
+		return 0, true, err
 	}
 	defer func() { _ = c.Close() }()
 	var got api.ProcessResults
 	if err := c.Call(ctx, api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{{PID: id.PID(s.pid)}},
 		Signal: int(sig), Timeout: int(signalTimeout.Milliseconds())}, &got); err != nil {
-		return sig == unix.SIGKILL, err
+		return 0, false, err
 	}
 	for _, r := range got.Results {
 		if r.Error != "" {
-			return sig == unix.SIGKILL, errors.New(r.Error)
+			return r.Node, false, errors.New(r.Error)
 		} else if r.Errno != 0 {
-			return r.Errno == unix.ESRCH, r.Errno // the process may be migrating
+			return r.Node, r.Errno == unix.ESRCH, r.Errno // the process may be migrating
 		}
+		node = r.Node
 	}
-	return false, nil
+	return node, false, nil
 }

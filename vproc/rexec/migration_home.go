@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -33,6 +34,8 @@ func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err e
 	if in.p == nil { // otherwise the previous rexecd has made these checks
 		if err := cmp.Or(in.openSurrogate(), runner.callers.checkCallerUnlocked(pid)); err != nil {
 			return nil, err
+		} else if in.hostedCaller() == nil { // it would not survive a crash of rexecd
+			return nil, errors.New("rexecd could not take over its caller when it started")
 		}
 	}
 	idle, remove, err := runner.programs.installIdle(int(pid))

@@ -82,8 +82,6 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	})
 }
 
-func (in *incoming) Recoverable() bool { return in.from != 0 || in.hostedCaller() != nil }
-
 func (in *incoming) StoreCommand() { in.startJournal() }
 
 // forgetIntermediate records that the task will not become an intermediate surrogate again.

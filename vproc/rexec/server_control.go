@@ -164,12 +164,6 @@ func (c *control) send(b []byte) {
 	}
 }
 
-func (c *control) connected() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.conn != nil
-}
-
 func (c *control) notify(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -34,7 +34,8 @@ type relay struct {
 	resumable bool       // the command outlives this relay, and the caller can reconnect
 	retried   bool       // the command may have started already
 
-	locks *lockWatch // nil if the caller has no locks
+	locks      *lockWatch   // nil if the caller has no locks
+	beforeSend func() error // if not nil, it must succeed before the request is sent
 
 	forwarder bool        // the caller is an output forwarder
 	peer      int         // its PID
@@ -196,6 +197,12 @@ func (r *relay) answered() {
 func (r *relay) send(b []byte) error {
 	if len(b) == 0 {
 		return nil
+	}
+	if r.beforeSend != nil {
+		if err := r.beforeSend(); err != nil {
+			_ = r.remote.Close()
+			return err
+		}
 	}
 	if r.incarnations != "" && r.incarnations != r.s.incarnations(r.node) {
 		_ = r.remote.Close()

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
@@ -35,7 +36,18 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	if err := r.addLocks(req); err != nil {
 		return errno.New(errno.Unavailable, "", s.c.Node, "list the inherited locks: %w", err)
 	}
+	var hosted net.Conn
+	r.beforeSend = sync.OnceValue(func() (err error) {
+		if r.resumable {
+			hosted, err = s.shrink(&call.Peer, in, req, r.locks == nil || r.locks.ended)
+		}
+		return err
+	})
 	if err := r.open(ctx, req); err != nil {
+		if hosted != nil { // it reconnects, and repeats the request
+			_ = hosted.Close()
+			return err
+		}
 		if s.hasLeft(node) { // the caller need not try again
 			return errno.New(errno.NotFound, "", node,
 				"left the cluster or never joined it; `ssi cluster` lists the nodes")
@@ -46,10 +58,8 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 		return s.retryLater(call, node, in, err)
 	}
 	return r.serve(call, func() (net.Conn, error) {
-		if r.resumable {
-			if conn := s.shrink(&call.Peer, in, req, r.locks == nil || r.locks.ended); conn != nil {
-				return conn, nil
-			}
+		if hosted != nil {
+			return hosted, nil
 		}
 		return call.Upgrade(api.ExecReply{Lasting: r.resumable, Incarnations: r.incarnations})
 	})

@@ -25,6 +25,8 @@ type Conn struct {
 	mem     []byte
 	journal *journal
 	read    int // bytes of the input that Read has returned
+	file    int // the journal's descriptor
+	worker  worker
 }
 
 // journal is the layout of the memory file. A change requires a new version of the caller's stored state.
@@ -39,7 +41,8 @@ const journalSize = 4096 + 2*maxData
 // exchange is the state of one request and its reply.
 type exchange struct {
 	id       requestID    // only on the node of the process
-	executed atomic.Bool  // only on the server; execution has begun
+	executed atomic.Bool  // only on the server; receipt is valid
+	receipt  sys.Receipt  // see executeOnce
 	size     atomic.Int64 // of the output; 0 before Write
 	in, out  progress
 }
@@ -74,7 +77,7 @@ func (p *progress) transfer(wait func(func(uintptr) bool) error, call func(fd in
 }
 
 // NewConn returns a Conn for a Unix stream socket and a memory file, which is empty unless an earlier Conn has used
-// it. It takes neither descriptor. The caller must call Free.
+// it. It takes neither descriptor, but Serve needs the second. The caller must call Free.
 func NewConn(socket, file int) (c *Conn, err error) {
 	own, err := unix.FcntlInt(uintptr(socket), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -82,7 +85,7 @@ func NewConn(socket, file int) (c *Conn, err error) {
 	}
 	f := os.NewFile(uintptr(own), "served file")
 	defer func() { _ = f.Close() }()
-	c = &Conn{}
+	c = &Conn{file: file}
 	if c.Conn, err = net.FileConn(f); err != nil {
 		return nil, err
 	}
@@ -107,7 +110,10 @@ func (c *Conn) Close() error {
 }
 
 // Free closes the Conn and unmaps its journal.
-func (c *Conn) Free() { _, _ = c.Close(), unix.Munmap(c.mem) }
+func (c *Conn) Free() {
+	c.worker.stop()
+	_, _ = c.Close(), unix.Munmap(c.mem)
+}
 
 func (c *Conn) exchange() *exchange { return &c.journal.exchanges[c.journal.current.Load()&1] }
 
@@ -161,6 +167,3 @@ func (c *Conn) begin(id requestID) {
 		c.journal.current.Add(1)
 	}
 }
-
-// markExecuted records that the server executes the current request, and reports whether an earlier one may have.
-func (c *Conn) markExecuted() bool { return c != nil && c.exchange().executed.Swap(true) }

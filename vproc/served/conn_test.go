@@ -16,17 +16,18 @@ import (
 // A server that takes over never executes an append twice, and sends each reply once.
 func TestServerResumes(t *testing.T) {
 	request := append(wire.Append(nil, question{opWrite, -1, 2}), "ab"...)
-	success, failure := wire.Append(nil, answer{0, 2}), wire.Append(nil, answer{uint32(unix.EIO), 0})
+	success := wire.Append(nil, answer{0, 2})
 	steps := []func(*Conn){
 		func(c *Conn) { _, _ = io.ReadFull(c, make([]byte, 5)) },
 		func(c *Conn) { _, _ = io.ReadFull(c, make([]byte, len(request)-5)) },
-		func(c *Conn) { c.markExecuted() },
+		func(c *Conn) { c.exchange().receipt.Reset(); c.exchange().executed.Store(true) },
+		func(c *Conn) { _, _ = c.executeOnce(question{opWrite, -1, 2}, openFile(t)) },
 		func(c *Conn) { _, _ = c.Write(success) },
 	}
 	for last, want := range []struct {
 		reply   []byte
 		written int64 // by the second server
-	}{{success, 2}, {success, 2}, {failure, 0}, {success, 0}} {
+	}{{success, 2}, {success, 2}, {success, 2}, {success, 0}, {success, 0}} {
 		ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		testkit.Must(t, err)
 		journal, err := sys.MemoryFile("journal", 0, nil)
@@ -41,6 +42,7 @@ func TestServerResumes(t *testing.T) {
 		for _, step := range steps[:last+1] {
 			step(crashed)
 		}
+		crashed.worker.stop()
 		next, err := NewConn(ends[1], int(journal.Fd()))
 		testkit.Must(t, err)
 		Serve(fd, next)

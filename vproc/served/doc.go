@@ -6,8 +6,8 @@
 // mappings or mode changes. If the socket closes or is silent for answerTime outside a network outage, all operations
 // fail with EIO. File.Cached describes the differences for perf(1) files.
 //
-// With a Conn, either side continues after a crash. If the server crashes while it executes a request that cannot be
-// repeated, such as an append, that request fails with EIO.
+// With a Conn, either side continues after a crash. A request that cannot be repeated, such as an append, is executed
+// by a sys.Worker, which outlives the server. It fails with EIO only if that process is killed in the call.
 //
 // The only goroutines are those of File.Run. File.mu is held from a request until its reply.
 //

@@ -65,7 +65,7 @@ func Serve(fd int, conn io.ReadWriter) {
 		}
 		b := journaled.written()
 		if len(b) == 0 {
-			b = q.reply(fd, data, journaled.markExecuted())
+			b = q.reply(fd, data, journaled)
 		}
 		if _, err := conn.Write(b); err != nil {
 			return
@@ -73,12 +73,15 @@ func Serve(fd int, conn io.ReadWriter) {
 	}
 }
 
-// reply executes a request and returns the encoded answer. again means that a server crashed while executing it.
-func (q question) reply(fd int, data []byte, again bool) []byte {
-	if again && !q.repeatable(fd) {
-		return wire.Append(nil, answer{Errno: uint32(unix.EIO)})
+// reply executes a request and returns the encoded answer. c may be nil.
+func (q question) reply(fd int, data []byte, c *Conn) []byte {
+	var result []byte
+	var err error
+	if c == nil || q.repeatable(fd) {
+		result, err = q.carryOut(fd, data)
+	} else {
+		result, err = c.executeOnce(q, fd)
 	}
-	result, err := q.carryOut(fd, data)
 	b := wire.Append(nil, answer{uint32(sys.Errno(err)), uint32(len(result))})
 	if q.Op != opWrite {
 		b = append(b, result...)

@@ -15,7 +15,7 @@ import (
 )
 
 // endVersion changes with the layout of handshake or of the journal of served.Conn.
-const endVersion = 1
+const endVersion = 2
 
 // channelEnd is what survives a crash of the code that uses a relay as its channel: the server or client of a file, a
 // named socket that was left, or its forwarder. After a crash it shares the fate of that relay.

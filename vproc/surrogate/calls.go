@@ -117,7 +117,9 @@ func (t *tracee) forkTwice(pid int) error {
 		return err
 	}
 	defer func() { _, _ = t.call(unix.SYS_WAIT4, child, 0, unix.WALL, 0) }()
-	between, err := attach(&Process{PID: child, ended: func() {}})
+	p := &Process{PID: child}
+	defer p.reap()
+	between, err := attach(p)
 	if err != nil {
 		return errors.Join(err, unix.Kill(child, unix.SIGKILL))
 	}

@@ -74,7 +74,7 @@ func (t *tracee) noteStopped(stopped bool) {
 
 // noteSignal queues a signal for Next. If it has discarded the SIGCONT that continued the surrogate, a SIGCONT from
 // the same sender is queued first.
-func (t *tracee) noteSignal(sig unix.Signal, info []byte) {
+func (t *tracee) noteSignal(sig unix.Signal, info []byte, take func(*unix.Siginfo)) {
 	switch sig {
 	case unix.SIGSTOP, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
 		if t.raised == unix.SIGCONT { // it was discarded, so the next SIGCONT is from another sender
@@ -89,5 +89,5 @@ func (t *tracee) noteSignal(sig unix.Signal, info []byte) {
 	case unix.SIGCONT:
 		t.expectsContinue = false
 	}
-	t.caught(info)
+	t.queue(info, take)
 }

@@ -29,11 +29,13 @@ func Is(pid int) bool { return proc.Program(pid) == Name }
 type Process struct {
 	PID int
 
-	tracer sys.Thread
-	kept   uint64 // keptSignals or 0
-	ended  func()
-	done   chan struct{}
-	killed bool // of the tracer, until done is closed
+	tracer   sys.Thread
+	kept     uint64 // keptSignals or 0
+	hooks    Hooks
+	stopping chan struct{} // closed when it takes no more orders
+	done     chan struct{}
+
+	zombie, killed bool // owned by the tracer
 
 	turn   sync.Mutex
 	orders chan func(*tracee) // of capacity 1
@@ -43,9 +45,18 @@ type Process struct {
 	more    chan struct{} // of capacity 1: there are some
 }
 
-// Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
-// when it has ended, before its parent can know that.
-func Hold(pid int, ended func()) (*Process, error) {
+// Hooks are optional functions that the tracer calls.
+type Hooks struct {
+	// Ended is called when the surrogate has ended, before its parent can know that. killed means by SIGKILL, and not
+	// by Exit. Meanwhile, Exit and Release wait, and other methods fail.
+	Ended func(killed bool)
+	// Signal reports whether Next is to return a signal, given its siginfo_t. It must not block. If the tracer dies
+	// before take has set the Signo of its argument, the next tracer gets the signal again. Calling take is optional.
+	Signal func(info []byte, take func(*unix.Siginfo)) bool
+}
+
+// Hold begins to trace a process that has executed the program. Exit or Release must follow.
+func Hold(pid int, hooks Hooks) (*Process, error) {
 	kept := keptSignals
 	if HasOwnFilter(pid) {
 		kept = 0
@@ -53,13 +64,15 @@ func Hold(pid int, ended func()) (*Process, error) {
 	if !Is(pid) {
 		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}
-	p := &Process{PID: pid, kept: kept, ended: ended, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
-		more: make(chan struct{}, 1)}
+	p := &Process{PID: pid, kept: kept, hooks: hooks, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
+		more: make(chan struct{}, 1), stopping: make(chan struct{})}
 	held := make(chan error)
 	go func() {
 		defer close(p.done)
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
+		defer p.reap()
+		defer close(p.stopping)
 		defer p.tracer.Enter()()
 		t, err := attach(p)
 		if held <- err; err == nil {
@@ -75,10 +88,17 @@ func Hold(pid int, ended func()) (*Process, error) {
 // Done is closed when it has ended, and its parent can know that; or is released.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Killed waits until it is done, and reports whether that was by a SIGKILL, and not by Exit.
-func (p *Process) Killed() bool {
-	<-p.done
-	return p.killed
+// reap passes a surrogate that has ended to its parent.
+func (p *Process) reap() {
+	if !p.zombie {
+		return
+	}
+	if p.hooks.Ended != nil {
+		p.hooks.Ended(p.killed)
+	}
+	for err := error(unix.EINTR); errors.Is(err, unix.EINTR); {
+		_, err = unix.Wait4(p.PID, nil, unix.WALL, nil)
+	}
 }
 
 // do calls f while it stands still.
@@ -88,13 +108,13 @@ func (p *Process) do(f func(*tracee) error) error {
 	result := make(chan error, 1)
 	select {
 	case p.orders <- func(t *tracee) { result <- f(t) }:
-	case <-p.done:
+	case <-p.stopping:
 	}
 	p.tracer.Interrupt(func() bool { return len(p.orders) == 0 })
 	select {
 	case err := <-result:
 		return err
-	case <-p.done:
+	case <-p.stopping:
 		if len(result) > 0 {
 			return <-result
 		}
@@ -102,12 +122,18 @@ func (p *Process) do(f func(*tracee) error) error {
 	}
 }
 
-func (p *Process) caught(info []byte) {
+// caught queues a signal that is not the cause of a stop.
+func (p *Process) caught(info []byte) { p.queue(info, func(*unix.Siginfo) {}) }
+
+func (p *Process) queue(info []byte, take func(*unix.Siginfo)) {
+	p.mu.Lock()
+	full := len(p.signals) >= maxSignals
+	if p.mu.Unlock(); full || p.hooks.Signal != nil && !p.hooks.Signal(info, take) {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.signals) < maxSignals {
-		p.signals = append(p.signals, info)
-	}
+	p.signals = append(p.signals, info)
 	select {
 	case p.more <- struct{}{}:
 	default:

@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 		}
 	case "tracer":
 		pid, _ := strconv.Atoi(os.Args[1])
-		p, err := Hold(pid, func() {})
+		p, err := Hold(pid, Hooks{})
 		if err != nil {
 			os.Exit(1)
 		}
@@ -104,7 +104,7 @@ func beginProgram(t *testing.T, program []byte) (pid int, sees func(unix.WaitSta
 
 func hold(t *testing.T, pid int) *Process {
 	t.Helper()
-	p, err := Hold(pid, func() {})
+	p, err := Hold(pid, Hooks{})
 	testkit.Must(t, err)
 	t.Cleanup(func() { p.Exit(0) })
 	return p
@@ -297,7 +297,7 @@ func awaitState(t *testing.T, pid int, state byte) {
 }
 
 func TestOnlySurrogatesAreHeld(t *testing.T) {
-	if _, err := Hold(os.Getpid(), func() {}); err == nil {
+	if _, err := Hold(os.Getpid(), Hooks{}); err == nil {
 		t.Error("a test is held")
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -109,36 +110,44 @@ func (t *tracee) sleep() {
 
 // wait waits for its next stop, and takes the signal that is the reason for that. The error may be EINTR.
 func (t *tracee) wait() (ws unix.WaitStatus, err error) {
-	ws, stopped, err := sys.AwaitStop(t.PID)
-	if err == nil && stopped && ws>>16 == unix.PTRACE_EVENT_EXIT {
+	if ws, err = t.nextEvent(); errors.Is(err, unix.EINTR) {
+		return ws, err
+	}
+	switch sig := ws.StopSignal(); {
+	case err != nil || !ws.Stopped():
+		t.over, t.zombie, t.killed = true, err == nil, err == nil && ws.Signal() == unix.SIGKILL && !t.exits
+		return ws, ErrEnded
+	case ws>>16 == unix.PTRACE_EVENT_EXIT:
 		if !t.exits {
 			t.dying()
 		}
 		_ = unix.PtraceCont(t.PID, 0) // it is stopped
 		return t.await()
-	}
-	if err == nil && !stopped {
-		t.ended()
-		_, err = unix.Wait4(t.PID, &ws, unix.WALL, nil)
-	}
-	if errors.Is(err, unix.EINTR) {
-		return ws, err
-	}
-	switch sig := ws.StopSignal(); {
-	case err != nil || !ws.Stopped():
-		t.over, t.killed = true, err == nil && ws.Signal() == unix.SIGKILL && !t.exits
-		return ws, ErrEnded
 	case ws>>16 == unix.PTRACE_EVENT_STOP:
 		t.noteStopped(sig != unix.SIGTRAP)
 	case sig == t.raised:
 		t.raised, t.deliver = 0, t.replacement
-	case sig != inject.SyscallStop && ws>>16 == 0:
-		info := make([]byte, sys.SiginfoSize)
-		if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, t.PID, 0, info); err == nil {
-			t.noteSignal(sig, info)
-		}
 	}
 	return ws, nil
+}
+
+// nextEvent takes the next stop and queues its signal, or returns the surrogate's end without reaping it.
+func (t *tracee) nextEvent() (ws unix.WaitStatus, err error) {
+	for ws == 0 { // SIGKILL has ended the stop
+		if ws, err = sys.AwaitStop(t.PID); err != nil || !ws.Stopped() {
+			break
+		}
+		var once sync.Once
+		take := func(receipt *unix.Siginfo) { once.Do(func() { ws = sys.TakeStop(t.PID, receipt) }) }
+		if sig := ws.StopSignal(); sig != t.raised && sig != inject.SyscallStop && ws>>16 == 0 {
+			info := make([]byte, sys.SiginfoSize)
+			if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, t.PID, 0, info); err == nil {
+				t.noteSignal(sig, info, take)
+			}
+		}
+		take(new(unix.Siginfo))
+	}
+	return ws, err
 }
 
 // await is wait, whatever interrupts it.

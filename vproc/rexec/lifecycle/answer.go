@@ -1,7 +1,5 @@
 package lifecycle
 
-import "golang.org/x/sys/unix"
-
 // Answer is what the home node knows after it has tried to signal a command.
 type Answer int
 
@@ -14,7 +12,6 @@ const (
 	Gone
 )
 
-// ReleasesParent reports whether the parent of a killed caller may learn of its end, given the answer for sig.
-func (a Answer) ReleasesParent(sig unix.Signal) bool {
-	return a == Gone || a == Delivered && sig == unix.SIGKILL
-}
+// ReleasesParent reports whether the parent of a killed caller may learn of its end. The delivery of SIGKILL is not
+// enough, because the process completes its current write.
+func (a Answer) ReleasesParent() bool { return a == Gone }

@@ -265,7 +265,7 @@ func (h *host) signal(p *process, sig unix.Signal) lifecycle.Answer {
 		return lifecycle.Gone
 	}
 	if sig == unix.SIGKILL {
-		h.exit(p, killed)
+		h.After(h.upTo(time.Second), func() { h.exit(p, killed) })
 	}
 	return lifecycle.Delivered
 }

@@ -121,7 +121,7 @@ func (s *simulation) newJob() {
 func (s *simulation) call(j *job) {
 	sig, resume := j.signal, j.opened
 	answer := func(a lifecycle.Answer) {
-		if a.ReleasesParent(sig) || s.defect == "does not wait for the kill" {
+		if a.ReleasesParent() || s.defect == "does not wait for the kill" {
 			s.wait(j, "killed")
 		}
 	}

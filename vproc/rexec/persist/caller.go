@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	callerVersion = 3
+	callerVersion = 4
 	// callerFiles is the number of files of a Caller that has its two staging pipes.
 	callerFiles = 5
 )
@@ -44,6 +44,7 @@ type callerHeader struct {
 	readEnd int64 // the end of the last read in the memory file, which splice(2) advances
 
 	receipts [directions]sys.Receipt // of the transfers byWorker
+	signal   signalReceipt
 }
 
 // callerState has no pointers, because it is in shared memory.
@@ -148,6 +149,7 @@ func OpenCaller(config CallerConfig, files []*os.File, published protocol.Progre
 		return nil, nil, fmt.Errorf("open the journal: %w", err)
 	}
 	config.Publish(c.head.states[c.head.current.Load()].summary())
+	c.settleSignal()
 	return c, request, nil
 }
 
@@ -167,7 +169,7 @@ func (c *Caller) Close() {
 	if stream != nil {
 		_ = stream.Close()
 	}
-	c.stopWorkers()
+	c.StopWorkers()
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
@@ -287,7 +289,7 @@ func (c *Caller) Replay() (result, unhandled []byte) {
 // called at most once.
 func (c *Caller) Finish(status unix.WaitStatus) {
 	c.update(func(s *callerState) { s.finished, s.status = true, status })
-	c.stopWorkers()
+	c.StopWorkers()
 	close(c.finished)
 }
 

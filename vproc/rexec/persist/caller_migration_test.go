@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/vproc/rexec/protocol"
@@ -49,7 +51,9 @@ func TestJournaledSignals(t *testing.T) {
 	c := unstoredCaller(t)
 	for round := range uint64(MaxSignals) {
 		sent, ignored := sys.Siginfo{Signal: 34, Value: round}, sys.Siginfo{Signal: 1, Value: round}
-		first, second := c.AddSignal(sent), c.AddSignal(ignored)
+		first, second := 2*round, 2*round+1
+		c.AddSignal(sent, func(*unix.Siginfo) {})
+		c.AddSignal(ignored, func(*unix.Siginfo) {})
 		c.Sent(protocol.InfoFrame(&sent))
 		for range 2 {
 			if got, number := c.Signals(); !slices.Equal(got, []sys.Siginfo{ignored}) || number != second {

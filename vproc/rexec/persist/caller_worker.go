@@ -101,8 +101,8 @@ func (ws *workerSet) stop(match func(*worker) bool) {
 	}
 }
 
-// stopWorkers ends all workers, including those of previous daemons, and prevents new ones.
-func (c *Caller) stopWorkers() {
+// StopWorkers ends all workers, including those of previous daemons, and prevents new ones.
+func (c *Caller) StopWorkers() {
 	if !c.retain() {
 		return
 	}
@@ -136,7 +136,7 @@ func (c *Caller) delegate(d direction, fd int, b []byte, offset int64) (int, err
 	}
 	receipt.Reset()
 	c.update(func(s *callerState) { s.transfers[d] = transfer{method: byWorker, size: len(b), offset: offset} })
-	w.Begin(nr, b, receipt)
+	w.Begin(nr, b, 0, receipt)
 	return c.awaitWorker(d, fd)
 }
 
