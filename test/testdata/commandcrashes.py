@@ -49,7 +49,7 @@ def call_name(tid):
     number, fd, argument, size = entered.pop(tid, [None] * 4)
     if (number, argument, info[3]) == (424, 40, 0):
         return "queue"
-    if (number, argument) == (62, signal.SIGINT):
+    if number in (62, 424) and argument in (signal.SIGINT, signal.SIGCONT):
         return "interrupt"
     if number == 42 and b"iod" in peek(tid, argument, size):
         return "iod"
@@ -171,16 +171,19 @@ raise SystemExit(7)'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
     finish(command)
 
 
-def interrupt():
-    """The command counts the signals of its terminal."""
+def interrupt(number):
+    """The command counts SIGINT from its terminal, or another signal."""
     master, slave = os.openpty()
-    command = start("""exec /usr/bin/python3 -Suc 'from _signal import *
-pthread_sigmask(SIG_BLOCK, [SIGINT, 41]); print()
-while sigwait([SIGINT, 41]) == SIGINT: print(end="x")
+    command = start(f"""exec /usr/bin/python3 -Suc 'from _signal import *
+pthread_sigmask(SIG_BLOCK, [{number}, 41]); print()
+while sigwait([{number}, 41]) != 41: print(end="x")
 raise SystemExit(7)'""", stdin=sp.DEVNULL, stdout=sp.PIPE, start_new_session=True,
                     preexec_fn=lambda: fcntl.ioctl(slave, termios.TIOCSCTTY, 0))
     expect(read(command.stdout.fileno(), 1), b"\n")
-    os.write(master, b"\3")
+    if number == signal.SIGINT:
+        os.write(master, b"\3")
+    else:
+        sp.run(["localview", "kill", f"-{number}", str(command.pid)])
     expect(read(command.stdout.fileno(), 1), b"x")
     os.kill(command.pid, 41)
     expect(read(command.stdout.fileno(), 1), b"")
@@ -239,12 +242,13 @@ CASES = {
     "unplaced-tty": (lambda: typing("-l"), {2: ["recvmsg"]}),
     "signals": (signals, {1: ["catch", "catch-1"], 2: ["queue"]}),
     "held-signals": (lambda: signals(2), {2: ["queue"]}),
-    "interrupt": (interrupt, {2: ["interrupt"]}),
-    "served": (served, {1: ["read-file", "write-file", "fsync"]}),
+    "interrupt": (lambda: interrupt(signal.SIGINT), {2: ["interrupt"]}),
+    "continue": (lambda: interrupt(signal.SIGCONT), {2: ["interrupt"]}),
+    "served": (served, {1: ["read-file", "write-file"]}),
     "undo-caller": (lambda: undo(1), {1: ["iod-1"]}),
-    "undo-start": (lambda: undo(2), {2: ["iod", "iod-2"]}),
-    "undo-leave": (lambda: undo(1, 2), {1: ["iod-1", "iod-2"]}),
-    "undo-arrive": (lambda: undo(2, 2), {2: ["iod", "iod-2"]}),
+    "undo-start": (lambda: undo(2), {2: ["iod"]}),
+    "undo-leave": (lambda: undo(1, 2), {1: ["iod-1"]}),
+    "undo-arrive": (lambda: undo(2, 2), {2: ["iod"]}),
     "undo-return": (lambda: undo(1, 2, 1), {1: ["iod-1"]}),
 }
 

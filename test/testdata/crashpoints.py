@@ -41,6 +41,8 @@ ROOT, DIRECTORY, RENAMED = "/run/crashroot", "/srv/crash", "/srv/crash.renamed"
 # function of crashworker.py, or migrates the parent, its child or both to a node.
 SCENARIOS = {
     "confined": ("parent:2 files signals zombie seccomp confine parent:1", {1: [("cont", 3), ("sigqueue", 2)]}),
+    "removed": ("removed parent:2 parent:1", {1: [("cont", 3)]}),
+    "removed-away": ("parent:2 removed parent:1", {1: []}),
     "mirror": ("parent:2 fork parent:1", {1: [("cont", 9)], 2: []}),
     "leave": ("parent:2 fork parent:3", {1: [("memfd_create", 1)], 2: [("exec", 1), ("detach", 1)], 3: []}),
     "filtered": ("parent:2 fork seccomp parent:3", {2: []}),

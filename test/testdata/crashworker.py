@@ -29,6 +29,22 @@ def files():
     return lambda: os.write(whole.fileno(), b"x") and os.write(part.fileno(), b"x") and os.stat(".").st_ino == directory
 
 
+def removed():
+    """Only this process keeps a message queue, a segment and a file in /dev/shm alive."""
+    name = b"/crash.%d" % os.getpid()
+    queue, segment = libc.mq_open(name, os.O_CREAT | os.O_RDWR, 0o600, None), libc.shmget(0, 4096, 0o600)
+    libc.shmat.restype = ctypes.c_void_p
+    attached = (ctypes.c_char * 4).from_address(libc.shmat(segment, None, 0))
+    with open(b"/dev/shm" + name, "w+b") as file:
+        file.truncate(4)
+        mapped = mmap.mmap(file.fileno(), 4)
+    attached.raw = mapped[:] = b"kept"
+    assert libc.mq_unlink(name) == libc.shmctl(segment, 0, None) == 0
+    os.unlink(file.name)
+    return lambda: attached.raw == mapped[:] == b"kept" and libc.mq_send(queue, b"x", 1, 0) == 0 and \
+        libc.mq_receive(queue, ctypes.create_string_buffer(8192), 8192, None) == 1
+
+
 def signals():
     def send():
         for _ in range(3):

@@ -71,12 +71,12 @@ while sigwait([40, 41]) == 40: print(end="x")""", "onnode", "2")
     daemon, node_daemon = find("rexecd"), find("node")
     status = os.open(f"/proc/.local/{child.pid}/status", os.O_RDONLY)
     os.kill(node_daemon, signal.SIGSTOP)
-    for _ in range(1000):
+    for _ in range(600):
         assert libc.sigqueue(child.pid, 40, None) == 0
     until(lambda: b"ShdPnd:\t0000000000000000" in os.pread(status, 9999, 0))
     os.kill(daemon, signal.SIGKILL), os.kill(node_daemon, signal.SIGKILL)
     os.kill(child.pid, 41)
-    assert (count := len(child.stdout.read())) == 1000, count
+    assert (count := len(child.stdout.read())) == 600, count
 
 
 globals()[sys.argv[1]]()

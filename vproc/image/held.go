@@ -15,16 +15,17 @@ import (
 // their names have changed. It is stored as JSON; the descriptors are in the order of its fields.
 type Held struct {
 	Inodes    []uint32
-	Locks     int // the number of files with reservations
+	Locks     int   // the number of files with reservations
+	Queues    []int // indexes in Files
 	Directory bool
 }
 
 // Count returns the number of descriptors.
 func (h Held) Count() int {
 	if h.Directory {
-		return len(h.Inodes) + h.Locks + 1
+		return len(h.Inodes) + h.Locks + len(h.Queues) + 1
 	}
-	return len(h.Inodes) + h.Locks
+	return len(h.Inodes) + h.Locks + len(h.Queues)
 }
 
 // Repeater is the Move of a restore that an earlier daemon has begun.
@@ -49,6 +50,15 @@ func (r *Restorer) Hold() (h Held, fds []int) {
 		h.Inodes, fds = append(h.Inodes, n), append(fds, fd)
 	}
 	h.Locks, fds = len(r.locks), append(fds, r.locks...)
+	r.queues = map[*File]int{}
+	for i, f := range r.Files {
+		if f.Kind != kindQueue {
+			continue
+		}
+		if fd, err := reopenQueue(r, f); err == nil { // which succeeds only once; Build reports an error
+			r.queues[f], h.Queues, fds = fd, append(h.Queues, i), append(fds, fd)
+		}
+	}
 	if h.Directory = r.holdDirectory(); h.Directory {
 		fds = append(fds, r.directory)
 	}
@@ -78,6 +88,10 @@ func (r *Restorer) inherit() {
 	r.inherited = map[uint32]int{}
 	for i, n := range h.Inodes {
 		r.inherited[n] = fds[i]
+	}
+	r.queues = map[*File]int{}
+	for i, n := range h.Queues {
+		r.queues[r.Files[n]] = fds[len(h.Inodes)+h.Locks+i]
 	}
 	if r.locks = fds[len(h.Inodes):][:h.Locks]; h.Directory {
 		r.directory = fds[len(fds)-1]

@@ -79,6 +79,9 @@ func (r *Restorer) enterQueue(f *File, step api.QueueStep) (entered api.EnteredQ
 }
 
 func reopenQueue(r *Restorer, f *File) (int, error) {
+	if fd, held := r.queues[f]; held {
+		return fd, nil
+	}
 	is, err := r.enterQueue(f, api.QueueWanted)
 	if err != nil {
 		return -1, err

@@ -43,6 +43,7 @@ type Restorer struct {
 	entered   *inject.Call   // fchdir(2) to that directory
 	repeats   bool           // move is a Repeater
 	inherited map[uint32]int // its descriptors for Inodes
+	queues    map[*File]int  // the message queues that Hold has opened, here or for the previous daemon
 }
 
 // Move is the node that a process comes from, and what keeps its files alive here.

@@ -233,24 +233,25 @@ func (c *command) signal(sig unix.Signal) {
 // continueProcess continues the command; see proc.MsgContinue.
 func (c *command) continueProcess(flags, number byte) {
 	late := number != 0 && (uint32(number) != c.stops.Load() || c.running.Load()) // already continued
+	once := c.journal.ForFrame()
 	switch {
 	case c.io.Control != nil && c.io.TTY != nil:
 		if c.background {
 			flags |= proc.InBackground
 		}
 		if !late {
-			_, _ = c.io.Control.Write([]byte{proc.MsgContinue, flags, 0})
+			_, _ = once.Write(c.io.Control.(syscall.Conn), []byte{proc.MsgContinue, flags, 0})
 		}
 	case c.io.Control != nil:
-		_, _ = c.io.Control.Write([]byte{proc.MsgContinue, flags, number})
+		_, _ = once.Write(c.io.Control.(syscall.Conn), []byte{proc.MsgContinue, flags, number})
 	case c.io.Term != nil: // a placed command has no session leader
 		c.setBackground(flags&proc.InBackground != 0)
 		if flags&proc.NoSignal == 0 {
-			c.p.signal(unix.SIGCONT)
+			c.p.signalOnce(once, unix.SIGCONT)
 		}
 	case flags&proc.NoSignal != 0 || late:
 	default:
-		c.p.signal(unix.SIGCONT)
+		c.p.signalOnce(once, unix.SIGCONT)
 	}
 }
 

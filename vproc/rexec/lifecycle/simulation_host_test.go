@@ -103,7 +103,9 @@ func (h *host) grant(node *nodeDaemon, incarnation int, until time.Duration) {
 		h.incarnation, h.node = incarnation, &nodeDaemon{}
 		for _, j := range h.jobs {
 			if h.defect != "thaws after being dead" {
-				h.signal(j.process, unix.SIGKILL)
+				if j.process != nil {
+					h.exit(j.process, killed)
+				}
 				h.callerGone(j)
 			}
 		}

@@ -246,7 +246,7 @@ func (c *Caller) Backlog() []byte { return c.mem[callerBacklogAt:returnedAt] }
 func (c *Caller) Sent(frame []byte) {
 	c.update(func(s *callerState) {
 		s.migration.noteSent(frame)
-		if protocol.Kind(frame[0]) == protocol.KindInfo {
+		if c.forwardsSignal(s, frame) {
 			s.signalsHandled = min(s.signalsHandled+1, s.signalsAdded)
 		} else if protocol.Kind(frame[0]) == protocol.KindTTYInput {
 			s.typed, s.typedEOF = 0, false

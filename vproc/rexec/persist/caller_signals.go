@@ -5,7 +5,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/rexec/protocol"
 )
 
 // MaxSignals is the number of signals that a Caller can hold.
@@ -22,7 +24,7 @@ type signalReceipt struct {
 	taken unix.Siginfo
 }
 
-// AddSignal keeps a signal until its KindInfo frame is sent or SignalHandled is called, and reports whether there is
+// AddSignal keeps a signal until its frame is sent or SignalHandled is called, and reports whether there is
 // room. Signals are numbered consecutively, and must be handled in order. For take, see surrogate.Hooks.
 func (c *Caller) AddSignal(info sys.Siginfo, take func(*unix.Siginfo)) (added bool) {
 	c.update(func(s *callerState) {
@@ -41,6 +43,13 @@ func (c *Caller) settleSignal() {
 	if c.head.signal.taken.Signo != 0 {
 		c.update(func(s *callerState) { s.signalsAdded = c.head.signal.added.Load() })
 	}
+}
+
+// forwardsSignal reports whether a frame has the effect of the oldest signal.
+func (c *Caller) forwardsSignal(s *callerState, frame []byte) bool {
+	k := protocol.Kind(frame[0])
+	return k == protocol.KindInfo || k == protocol.KindContinue && frame[protocol.HeadSize]&proc.NoSignal == 0 &&
+		c.signalRing()[s.signalsHandled%MaxSignals].Signal == unix.SIGCONT
 }
 
 // SignalHandled removes a signal, unless sending it has. c may be nil.
