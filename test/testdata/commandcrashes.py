@@ -183,7 +183,9 @@ raise SystemExit(7)'""", stdin=sp.DEVNULL, stdout=sp.PIPE, start_new_session=Tru
     if number == signal.SIGINT:
         os.write(master, b"\3")
     else:
-        sp.run(["localview", "kill", f"-{number}", str(command.pid)])
+        surrogate = os.open(f"/proc/.local/{command.pid}", os.O_RDONLY)  # kill(2) would bypass rexecd
+        signal.pidfd_send_signal(surrogate, number)
+        os.close(surrogate)
     expect(read(command.stdout.fileno(), 1), b"x")
     os.kill(command.pid, 41)
     expect(read(command.stdout.fileno(), 1), b"")
