@@ -12,7 +12,7 @@ import (
 	"ssi/internal/sys"
 )
 
-// rexecd moves adjustments between a frozen process and its deputy, one semaphore at a time. During such a transfer the
+// rexecd moves adjustments between a frozen process and its deputy, one semaphore at a time. During a transfer the
 // deputy has the sum of both adjustments if the process is leaving, so that SETVAL always finds a copy to clear. The
 // arena records that sum. A transfer ends when rexecd, or its successor, reports what the process has, and the deputy
 // keeps the rest. Each request can be repeated.

@@ -182,6 +182,8 @@ func TestStartNotRepeatedAfterDeath(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	c.Must(2, "onnode", "3", "true")
+	// The request uses that command's stream, and TCP sends no new data while it retransmits.
+	c.WaitMatch(2, "ss -Htn dst 10.85.0.3 | awk '{ unacknowledged += $3 } END { print unacknowledged }'", `^0\b`)
 	testkit.Must(t, c.Cut(c.Context(), 3, 2, true))
 	c.StartJob(2, "job", "onnode 3 touch /run/ran || echo result $?")
 	c.WaitOutput(3, "ls /run", "ran")
