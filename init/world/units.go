@@ -112,6 +112,9 @@ func prepareRun(exe, root string) error {
 		// systemd cannot load an unmasked alias of a masked unit, and the package could then not be removed.
 		names = append(names, "nfs-server.service", "nfs-kernel-server.service", "nfs-mountd.service",
 			"nfsdcld.service")
+		// Other nodes read this journal after a crash, and journald's default is 5 minutes.
+		err = errors.Join(err,
+			write("/run/systemd/journald.conf.d/00-ssi.conf", "[Journal]\nSyncIntervalSec=5s\n", 0o644))
 	}
 	if root == RootTaken {
 		names = append(names, maskedFar()...)

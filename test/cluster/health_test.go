@@ -48,7 +48,10 @@ func TestWebServices(t *testing.T) {
 		browse(c, "services")
 	})
 	c.Subtest("journal of a dead node", func(c *harness.Cluster) {
-		c.Script(3, "logger -t app last words; journalctl --sync; sync -f /var/log")
+		c.Script(3, "logger -t app last words")
+		// journald marks the file offline when it has synced it.
+		c.WaitMatch(3, "f=$(echo /var/log/journal/*/system.journal); journalctl --file $f -t app; journalctl --file $f --header",
+			"(?s)last words.*State: OFFLINE")
 		testkit.Must(c.T, c.Crash(c.Context(), 3))
 		c.WaitState(1, 3, api.Down)
 		c.ExpectStatus(nil, "ssi journal -t app; onnode 2 ssi journal -b -t app --node node3", 0,
