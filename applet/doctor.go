@@ -25,7 +25,7 @@ changes nothing and needs no cluster. Run it as root for complete results.
 Results in the lab area matter only for ssi lab, and those in the storage area
 only for shared disks and mirrors.
 
---cluster checks all nodes instead. It lists the problems and notices of ssi status
+--cluster checks all nodes instead. It lists all findings of ssi status
 with their severity: critical, warning or notice.`,
 		Example: `  ssi doctor
   ssi doctor --cluster

@@ -23,6 +23,8 @@ func now() time.Time { return time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC) }
 
 // fakeDaemon is a node daemon with canned answers; scripts change its mood.
 type fakeDaemon struct {
+	facts api.Facts
+
 	server *api.Server
 	served chan error
 
@@ -70,7 +72,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 		return api.RejoinReply{Aside: "/var/lib/ssi/raft.old"}, d.note(api.MethodClusterRejoin, p)
 	})
 	handle(d, api.ProcessLoads, func(api.ListLoads) (any, error) { return d.loads(), nil })
-	handle(d, api.MethodFacts, func(struct{}) (any, error) { return api.Facts{}, nil })
+	handle(d, api.MethodFacts, func(struct{}) (any, error) { return d.facts, nil })
 	handle(d, api.MethodRegistryGet, d.get)
 	handle(d, api.MethodRegistryList, d.list)
 	handle(d, api.MethodRegistryPut, func(p api.RegistryPutParams) (any, error) { return d.put(p.Key, p.Value, p.Lease) })
@@ -134,6 +136,10 @@ func (d *fakeDaemon) mood(words []string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch words[0] {
+	case "upgrading": // with a disk that is filling up
+		d.facts.Nodes = []api.NodeFacts{{Node: 1, Faults: &api.MachineReport{}, Disks: []api.DiskUse{{Dir: "/", Bytes: 100, FreeBytes: 5}}},
+			{Node: 2, Earlier: true}}
+		d.facts.Nodes[0].Program.Version = "2"
 	case "well":
 		d.status.Nodes, d.status.Booting = d.status.Nodes[:2], nil
 		d.status.Nodes[0].Machine = d.status.Nodes[1].Machine

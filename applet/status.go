@@ -23,7 +23,10 @@ type statusReport struct {
 	Nodes    int        `json:"nodes"`
 	Loads    []api.Load `json:"loads"` // of the nodes that are UP
 	Problems []Problem  `json:"problems"`
-	Notices  []Problem  `json:"notices,omitempty"` // they do not affect the exit status
+
+	// These do not affect the exit status.
+	Risks   []Problem `json:"risks,omitempty"`
+	Notices []Problem `json:"notices,omitempty"`
 }
 
 // Problem is a [health.Finding] in the JSON output of commands.
@@ -41,8 +44,8 @@ func newStatus(env *Env) *cobra.Command {
 		Long: `status queries all nodes and prints a cluster summary, the load of each node, and
 every problem with advice on fixing it. Problems include nodes that are down,
 failed services, full disks, and clock and network faults. They are the same as in
-ssi doctor --cluster, the metrics and the web view. Notices need no action now, and
-do not affect the exit status.`,
+ssi doctor --cluster, the metrics and the web view. Notices and risks, such as
+differing versions or a disk that is filling up, do not affect the exit status.`,
 		Example: `  ssi status
   ssi status --json | jq -r '.problems[].what'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -54,9 +57,12 @@ do not affect the exit status.`,
 			r := statusReport{Cluster: s.Name, ID: s.ID, Self: s.Self, Init: s.InitNode, Loads: snapshot.Loads.Loads,
 				Problems: []Problem{}}
 			for _, f := range snapshot.Findings(env.Now()) {
-				if f.Level == health.Notice {
+				switch {
+				case f.Level == health.Notice:
 					r.Notices = append(r.Notices, Problem(f))
-				} else {
+				case f.IsRisk():
+					r.Risks = append(r.Risks, Problem(f))
+				default:
 					r.Problems = append(r.Problems, Problem(f))
 				}
 			}
@@ -108,6 +114,7 @@ func printStatus(w io.Writer, s *api.ClusterStatus, r statusReport) {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}
 	printProblems(w, "What is wrong", r.Problems)
+	printProblems(w, "\nRisks", r.Risks)
 	printProblems(w, "\nNotices", r.Notices)
 }
 

@@ -56,6 +56,12 @@ type Finding struct {
 	Todo  string  `json:"todo,omitempty"` // advice for the operator
 }
 
+// IsRisk reports whether f is a warning about something that still works. `ssi status` succeeds despite risks,
+// because scripts wait for that, for example between the nodes of an upgrade.
+func (f Finding) IsRisk() bool {
+	return f.Level == Warning && slices.Contains([]Check{Certificate, Disk, Memory, Rack, Version}, f.Check)
+}
+
 // A Snapshot holds the answers of all nodes to one of them.
 type Snapshot struct {
 	Status *api.ClusterStatus // with measurements

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -50,21 +51,30 @@ func (v HealthViews) curl(c *Cluster, path string, args ...string) Result {
 }
 
 // Wait waits until each view has shown problems that match a regular expression. Each problem is a line of the form
-// "LEVEL CHECK NODE". Notices are omitted.
+// "LEVEL CHECK NODE". Notices are omitted. Once `ssi status` has detected a fault, a view that is asked more than
+// 10 s later must show it.
 func (v HealthViews) Wait(c *Cluster, want string) {
 	c.T.Helper()
 	start, poll := time.Now(), time.NewTicker(250*time.Millisecond)
 	defer poll.Stop()
+	var detected time.Time
 	for _, view := range healthViewNames() {
 		last := ""
 		testkit.Eventually(c.T, fmt.Sprintf("%s shows %q", view, want), func() bool {
 			<-poll.C
+			late := !detected.IsZero() && time.Since(detected) > 10*time.Second
 			got := v.read(c, view)
 			if got != last {
 				c.T.Logf("%.1f s: %s shows %q", time.Since(start).Seconds(), view, got)
 			}
 			last = got
-			return regexp.MustCompile(want).MatchString(got)
+			shown := regexp.MustCompile(want).MatchString(got)
+			if late && !shown {
+				c.T.Fatalf("10 s after the detection, %s shows %q, want %q", view, got, want)
+			} else if shown && got != "" && detected.IsZero() {
+				detected = time.Now()
+			}
+			return shown
 		})
 	}
 }
@@ -85,7 +95,7 @@ func (v HealthViews) read(c *Cluster, view string) string {
 		}
 		return strings.Join(lines, "\n")
 	}
-	var report struct{ Problems, Findings []health.Finding }
+	var report struct{ Problems, Risks, Findings []health.Finding }
 	var into any = &report
 	if view == "doctor --cluster" {
 		into = &report.Findings
@@ -93,12 +103,12 @@ func (v HealthViews) read(c *Cluster, view string) string {
 	if json.Unmarshal([]byte(r.Stdout), into) != nil {
 		return fmt.Sprintf("no answer: status %d: %s", r.Status, r.Stderr)
 	}
-	for _, f := range append(report.Problems, report.Findings...) {
+	for _, f := range slices.Concat(report.Problems, report.Risks, report.Findings) {
 		if f.Level != health.Notice {
 			lines = append(lines, fmt.Sprintf("%s %s %d", f.Level, f.Check, f.Node))
 		}
 	}
-	if !served && r.Status != min(len(lines), 1) {
+	if !served && r.Status != min(len(lines)-len(report.Risks), 1) {
 		c.T.Errorf("%s exits with %d after %s", view, r.Status, r.Stdout)
 	}
 	return strings.Join(lines, "\n")

@@ -33,8 +33,8 @@ func TestHealthShowsFaults(t *testing.T) {
 		pattern = "full-disk|crash"
 	}
 	for _, kind := range run.faultKinds(regexp.MustCompile(pattern)) {
-		// What is killed restarts at once, and a CFS client resumes itself when its lease ends. A blackout leaves no
-		// node to ask; the alert SSINoMetrics covers it.
+		// What is killed restarts at once, and the kernel sends SIGCONT to a CFS client when its lease ends (see
+		// expiry.Alarm). A blackout leaves no node to ask; the alert SSINoMetrics covers it.
 		if strings.HasPrefix(kind.name, "kill-") || kind.name == "stop-cfs" || kind.name == "blackout" {
 			continue
 		}

@@ -192,7 +192,7 @@ func upgradeFrom(t *testing.T, commit string) {
 			c.MustFail(n, 1, []string{"the versions of ssi differ: an earlier version on 1"}, "ssi", "doctor", "--cluster")
 		}
 		if n != 1 {
-			c.WaitMatch(n, "ssi status", `What is wrong \(1\):\n  the versions of ssi differ`)
+			c.WaitMatch(n, "ssi status", `(?s)Nothing is wrong.*Risks.*the versions of ssi differ`)
 		}
 		// older nodes may lack clusterwide IPC
 		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new")
