@@ -8,6 +8,7 @@
 //	paths.go      unreachable peers and packet loss
 //	events.go     failures and moves of services
 //	examine.go    the input of package health
+//	checkup.go    the same with one call per node, for polling
 //	command.go    commands for the web view
 //	metrics.go    the same data as metrics
 //	peers.go      the client that queries other nodes

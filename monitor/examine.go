@@ -22,8 +22,8 @@ func Examine(status func() (*api.ClusterStatus, error), loads func() (api.Loads,
 	return s, err
 }
 
-// Snapshot queries all nodes for the input of the health model.
-func (m *Monitor) Snapshot(ctx context.Context) (health.Snapshot, error) {
+// examine makes the queries of `ssi status`.
+func (m *Monitor) examine(ctx context.Context) (health.Snapshot, error) {
 	return Examine(
 		func() (*api.ClusterStatus, error) {
 			return ask[*api.ClusterStatus](ctx, api.MethodClusterStatus, api.StatusParams{Measure: true})

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/proc"
+	"ssi/monitor/health"
 )
 
 // facts serves api.MethodFacts.
@@ -27,6 +28,17 @@ func (m *Monitor) facts(ctx context.Context, _ struct{}) (all api.Facts, _ error
 }
 
 func (m *Monitor) ownFacts(ctx context.Context, _ struct{}) (api.NodeFacts, error) {
+	var mounts []api.CFSMount
+	var wg sync.WaitGroup
+	wg.Go(func() { mounts = m.cfs(ctx) })
+	f, err := m.healthFacts(ctx)
+	wg.Wait()
+	f.CFS, f.Time = mounts, m.c.Status().Time
+	return f, err
+}
+
+// healthFacts returns the facts of this node that the health model uses.
+func (m *Monitor) healthFacts(ctx context.Context) (api.NodeFacts, error) {
 	program := m.c.Program()
 
 	ctx, cancel := context.WithTimeout(ctx, askTime*2/3) // the reply must arrive within askTime
@@ -34,9 +46,8 @@ func (m *Monitor) ownFacts(ctx context.Context, _ struct{}) (api.NodeFacts, erro
 	var uts unix.Utsname
 	err := unix.Uname(&uts)
 	f := api.NodeFacts{Program: program, Kernel: unix.ByteSliceToString(uts.Release[:]), Rack: m.c.Rack,
-		Time: m.c.Status().Time, Certificates: m.c.Certificates(), Lossy: m.paths.lossy()}
+		Certificates: m.c.Certificates(), Lossy: m.paths.lossy()}
 	var wg sync.WaitGroup
-	wg.Go(func() { f.CFS = m.cfs(ctx) })
 	wg.Go(func() { f.Unreachable = m.probe(ctx) })
 	wg.Go(func() {
 		var err error
@@ -45,6 +56,9 @@ func (m *Monitor) ownFacts(ctx context.Context, _ struct{}) (api.NodeFacts, erro
 		}
 	})
 	f.Disks = m.disks()
+	if report, err := api.ParseMachineReport(m.c.Machine()); err == nil { // else the model reports that it is missing
+		f.Faults = health.Faults(report)
+	}
 	wg.Wait()
 	return f, err
 }

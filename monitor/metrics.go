@@ -23,7 +23,7 @@ func (m *Monitor) Metrics(ctx context.Context, w io.Writer) error {
 	var s scrape
 	var wg sync.WaitGroup
 	wg.Go(func() { s.Overview = m.Overview(ctx) })
-	snapshot, err := m.Snapshot(ctx)
+	snapshot, err := m.examine(ctx)
 	if wg.Wait(); err != nil {
 		return err
 	}

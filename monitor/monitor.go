@@ -57,6 +57,7 @@ func New(c Config, local *api.Server) *Monitor {
 		return ask[api.Migration](ctx, api.ProcessMigrate, p)
 	}))
 	t.Handle(methodPing, ics.JSON(func(context.Context, struct{}) (struct{}, error) { return struct{}{}, nil }))
+	t.Handle(MethodCheckup, ics.JSON(m.checkup))
 	t.Handle(api.MethodFacts, ics.JSON(m.ownFacts))
 	local.Handle(api.MethodFacts, api.Limited(false, api.Answers(m.facts)))
 	t.Handle(api.MethodSupport, ics.JSON(func(ctx context.Context, _ struct{}) (api.SupportFiles, error) {

@@ -15,6 +15,7 @@ import (
 const (
 	MethodCard    = "ssi.monitor.Card"    // CardParams → Card
 	MethodHistory = "ssi.monitor.History" // nothing → History
+	MethodCheckup = "ssi.monitor.Checkup" // nothing → Checkup
 	methodMigrate = "ssi.monitor.Migrate" // api.MigrateProcess → api.Migration
 	methodPing    = "ssi.monitor.Ping"    // nothing → nothing
 )
@@ -29,6 +30,7 @@ type Answer[R any] struct {
 	Node  id.Node
 	Reply R
 	Err   error
+	Time  time.Time // of its arrival
 }
 
 // Raw is an answer that is only passed on.
@@ -57,7 +59,7 @@ func askAll[R any](ctx context.Context, p Peers, nodes []id.Node, method string,
 	for i, n := range nodes {
 		wg.Go(func() {
 			reply, err := ics.CallJSON[R](ctx, p.Transport, n, method, params)
-			all[i] = Answer[R]{n, reply, err}
+			all[i] = Answer[R]{n, reply, err, time.Now()}
 		})
 	}
 	wg.Wait()

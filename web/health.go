@@ -11,8 +11,9 @@ import (
 	"ssi/monitor/health"
 )
 
-// healthTimePerNode extends the life of a report in a large cluster, because each one queries all nodes.
-const healthTimePerNode = 50 * time.Millisecond
+// healthTimePerNode extends the life of a report in a large cluster, because each one queries all nodes. With the
+// page's pause of 2 s and 3 s for a silent node, the largest cluster still shows a fault within 10 s.
+const healthTimePerNode = 39 * time.Millisecond
 
 // healthReport is the reply to /api/health. It is separate from the feed, so that their timeouts do not add up.
 type healthReport struct {
@@ -46,7 +47,8 @@ func (h *handler) health(w http.ResponseWriter, r *http.Request, _ session) {
 func (c *healthCache) get(ctx context.Context, source Source, now func() time.Time) (body, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now().Before(c.expires) {
+	start := now()
+	if start.Before(c.expires) {
 		return c.report, c.err
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), api.AnswerTime) // other viewers wait for it
@@ -61,6 +63,7 @@ func (c *healthCache) get(ctx context.Context, source Source, now func() time.Ti
 		}
 		c.report = c.packer.pack(encode(report))
 	}
-	c.expires = now().Add(max(period, time.Duration(len(s.Facts.Nodes))*healthTimePerNode))
+	took := now().Sub(start) // viewers who have waited for this report share it
+	c.expires = start.Add(max(took+period, time.Duration(len(s.Facts.Nodes))*healthTimePerNode))
 	return c.report, c.err
 }

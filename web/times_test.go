@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"testing"
 	"time"
 
@@ -26,6 +28,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/testkit"
 	"ssi/monitor"
+	"ssi/monitor/health"
 )
 
 // simulation is what TestViewerTimes tells the process that has the other nodes and the viewers.
@@ -66,7 +69,33 @@ func (s simulation) node(t *testing.T, n id.Node) *ics.Transport {
 		}
 		return h, nil
 	}))
+	tr.Handle(monitor.MethodCheckup, ics.JSON(func(context.Context, struct{}) (monitor.Checkup, error) {
+		now := time.Now()
+		f := api.NodeFacts{Kernel: "6.12.48+deb13-amd64", Faults: &api.MachineReport{}, Certificates: []api.Certificate{
+			{Use: api.CertificateNode, Ends: now.AddDate(1, 0, 0)}, {Use: api.CertificateWeb, Ends: now.AddDate(1, 0, 0)}}}
+		f.Program.Version = "1.0"
+		for _, name := range []string{"nginx", "slurmd", "redis"} {
+			f.Services = append(f.Services, api.ServiceStatus{Name: name, Active: "active", Monitored: true})
+			f.Disks = append(f.Disks, api.DiskUse{Dir: "/srv/" + name, Bytes: 1 << 40, FreeBytes: 1<<39 + rand.Uint64N(1<<39),
+				Inodes: 1 << 26, FreeInodes: 1<<25 + rand.Uint64N(1<<25)})
+		}
+		return monitor.Checkup{Facts: f, MemTotal: 64 << 30, MemAvailable: 32 << 30, Began: now.UnixNano(), Ended: now.UnixNano()}, nil
+	}))
 	return tr
+}
+
+// simulatedSource queries the simulated nodes.
+type simulatedSource struct {
+	site
+	monitor.Peers
+}
+
+func (s simulatedSource) Snapshot(ctx context.Context) (health.Snapshot, error) {
+	snapshot, ok := s.Checkups(ctx, s.Overview(ctx).Status)
+	if !ok {
+		return snapshot, errors.New("a node has no checkup")
+	}
+	return snapshot, nil
 }
 
 // others runs until a viewer fails, or it is killed.
@@ -79,12 +108,15 @@ func (s simulation) others(t *testing.T) {
 	ca, _ := x509.ParseCertificate(s.Secrets.CA)
 	trust, failed := &tls.Config{RootCAs: x509.NewCertPool()}, make(chan error)
 	trust.RootCAs.AddCert(ca)
-	for range 10 {
+	for _, path := range slices.Repeat([]string{"/api/state?cursor=", "/api/health"}, 10) {
 		go func() {
 			client := &http.Client{Transport: &http.Transport{TLSClientConfig: trust}}
-			var got struct{ Cursor string }
+			var got struct {
+				Cursor   string
+				Findings []health.Finding
+			}
 			for pause := rand.N(period); retry.Pause(t.Context(), pause) == nil; pause = 2 * time.Second {
-				r, _ := http.NewRequest(http.MethodGet, "https://"+s.Web+"/api/state?cursor="+got.Cursor, nil)
+				r, _ := http.NewRequest(http.MethodGet, "https://"+s.Web+path+got.Cursor, nil)
 				r.Header.Set("Authorization", "Bearer "+session{Expires: 1 << 40}.token(s.Secrets.Session))
 				answer, err := client.Do(r)
 				if err != nil {
@@ -92,7 +124,7 @@ func (s simulation) others(t *testing.T) {
 					return
 				}
 				text, _ := io.ReadAll(answer.Body)
-				if answer.Body.Close(); json.Unmarshal(text, &got) != nil || bytes.Contains(text, []byte(`"error"`)) {
+				if answer.Body.Close(); json.Unmarshal(text, &got) != nil || len(got.Findings) > 0 || bytes.Contains(text, []byte(`"error"`)) {
 					failed <- fmt.Errorf("%.300s", text)
 				}
 			}
@@ -127,10 +159,7 @@ func TestViewerTimes(t *testing.T) {
 		s.Peers[n], others.ExtraFiles = ics.Peer{Addr: l.Addr().String(), Incarnation: 1, Member: true}, append(others.ExtraFiles, f)
 	}
 	h := &handler{log: slog.New(slog.DiscardHandler), links: &links{}, now: time.Now, secrets: func() secrets { return s.Secrets },
-		source: struct {
-			site
-			monitor.Peers
-		}{Peers: monitor.Peers{Transport: s.node(t, 1)}}}
+		source: simulatedSource{Peers: monitor.Peers{Transport: s.node(t, 1)}}}
 	certificate, err := s.Secrets.issue([]string{"127.0.0.1"}, time.Now())
 	testkit.Must(t, err)
 	defer serve(web, h.routes(), h.log, func() *tls.Certificate { return certificate })()
@@ -150,6 +179,8 @@ func TestViewerTimes(t *testing.T) {
 	}
 	const span = 2 * time.Minute // in which each history is fetched once
 	before := usedAfter(20 * time.Second)
-	t.Logf("%.2f%% of a core; the page has %d bytes, and its first answer %d", 100*(usedAfter(span)-before).Seconds()/span.Seconds(),
-		pageSize(t), len(h.feed.since(t.Context(), "", time.Now()).packed))
+	report, err := h.reports.get(t.Context(), h.source, h.now)
+	testkit.Must(t, err)
+	t.Logf("%.2f%% of a core; the page has %d bytes, and its first answers %d", 100*(usedAfter(span)-before).Seconds()/span.Seconds(),
+		pageSize(t), len(h.feed.since(t.Context(), "", time.Now()).packed)+len(report.packed))
 }

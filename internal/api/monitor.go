@@ -37,6 +37,7 @@ type NodeFacts struct {
 	Lossy         []id.Node       `json:"lossy,omitempty"`          // peers to which it keeps losing packets
 	Services      []ServiceStatus `json:"services,omitzero"`        // placed or failed ones; nil if unknown
 	ServicesError string          `json:"services_error,omitempty"` // why Services is unknown
+	Faults        *MachineReport  `json:"faults,omitempty"`         // the faulty items of its report; nil if unknown
 }
 
 // ServiceStatus is the state of a service on one node.

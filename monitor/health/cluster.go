@@ -72,7 +72,7 @@ func (e *evaluation) network() {
 	for _, f := range e.Facts.Nodes {
 		if n, _ := e.Status.Find(f.Node); f.Error != "" && !f.Earlier {
 			silent[f.Node] = f.Error
-		} else if n.Machine == nil && n.Role != api.RoleWitness && !f.Earlier {
+		} else if e.faultsOf(n) == nil && n.Role != api.RoleWitness && !f.Earlier {
 			silent[f.Node] = "the state of its subsystems did not arrive in time"
 		}
 		for _, peer := range f.Unreachable {

@@ -18,6 +18,10 @@ func TestFindings(t *testing.T) {
 			f[1].Time.Refused = "no server answers" // ssi does not set this clock
 			f[1].Services = []api.ServiceStatus{{Name: "stopped", Active: "failed", Monitored: true}}
 		},
+		"warning n3: broken\n": func(s *api.ClusterStatus, f facts) { // busy nodes answer only the more patient query
+			s.Nodes[1].Machine, f[1].Faults = nil, Faults(api.MachineReport{Parts: []api.PartInfo{{Does: "works"}}})
+			s.Nodes[2].Machine, f[2].Faults = nil, Faults(api.MachineReport{Parts: []api.PartInfo{{Wrong: "broken"}}})
+		},
 		"warning n2: service db has failed\n": func(_ *api.ClusterStatus, f facts) {
 			f[1].Services = []api.ServiceStatus{{Name: "db", Active: "failed"}}
 		},

@@ -12,27 +12,54 @@ import (
 	"ssi/internal/human"
 )
 
+// Faults returns the faulty links, subsystems and boot phases of a report.
+func Faults(r api.MachineReport) *api.MachineReport {
+	r.Links = slices.DeleteFunc(slices.Clone(r.Links), func(l api.LinkInfo) bool {
+		return l.State == "up" && l.Why == ""
+	})
+	r.Parts = slices.DeleteFunc(slices.Clone(r.Parts), func(p api.PartInfo) bool { return p.Wrong == "" })
+	if r.Boot != nil {
+		boot := *r.Boot
+		boot.Phases = slices.DeleteFunc(slices.Clone(boot.Phases), func(p api.BootPhase) bool {
+			return p.State != "failed"
+		})
+		if r.Boot = nil; len(boot.Phases) > 0 {
+			r.Boot = &boot
+		}
+	}
+	return &r
+}
+
+// faultsOf returns the faults of a node, or nil if they are unknown. The status lacks the report of a busy node,
+// because it waits only a second, and the facts lack that of a joining or older node.
+func (e *evaluation) faultsOf(n api.NodeInfo) *api.MachineReport {
+	if n.Machine != nil {
+		return Faults(*n.Machine)
+	}
+	for _, f := range e.Facts.Nodes {
+		if f.Node == n.Node {
+			return f.Faults
+		}
+	}
+	return nil
+}
+
 // machine reports faulty links, failed boot phases, and the problems that a node's subsystems have found.
 func (e *evaluation) machine(n api.NodeInfo) {
-	if n.Machine == nil {
+	faults := e.faultsOf(n)
+	if faults == nil {
 		return
 	}
-	for _, l := range n.Machine.Links {
-		if l.State != "up" || l.Why != "" {
-			e.addNamed(Warning, Network, n.Node, "cluster -v shows all links", "link %s: %s%s", l.Name, l.State,
-				human.Prefixed("; ", human.Link(l, e.now)))
-		}
+	for _, l := range faults.Links {
+		e.addNamed(Warning, Network, n.Node, "cluster -v shows all links", "link %s: %s%s", l.Name, l.State,
+			human.Prefixed("; ", human.Link(l, e.now)))
 	}
-	for _, p := range n.Machine.Parts {
-		if p.Wrong != "" {
-			e.addNamed(Warning, checkOf(p.Name), n.Node, p.Todo, "%s", p.Wrong)
-		}
+	for _, p := range faults.Parts {
+		e.addNamed(Warning, checkOf(p.Name), n.Node, p.Todo, "%s", p.Wrong)
 	}
-	if b := n.Machine.Boot; b != nil {
-		for _, p := range b.Phases {
-			if p.State == "failed" {
-				e.addNamed(Warning, Boot, n.Node, "", "boot failed at %s%s", p.Name, human.Prefixed(": ", p.Why))
-			}
+	if faults.Boot != nil {
+		for _, p := range faults.Boot.Phases {
+			e.addNamed(Warning, Boot, n.Node, "", "boot failed at %s%s", p.Name, human.Prefixed(": ", p.Why))
 		}
 	}
 }
