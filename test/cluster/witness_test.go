@@ -15,7 +15,7 @@ func TestWitness(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
 	w := c.BecomeWitness(3)
-	c.WaitConsoleOutput(1, "ssi status", "Nothing is wrong")
+	c.OpenHealthViews(1).Wait(c, "^$")
 	if got := c.Must(1, "onall", "uname", "-n"); strings.Contains(got, "node3") || strings.Count(got, "\n") != 2 {
 		t.Errorf("onall with a witness ran on %q", got)
 	}

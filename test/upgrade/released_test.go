@@ -193,6 +193,7 @@ func upgradeFrom(t *testing.T, commit string) {
 		}
 		if n != 1 {
 			c.WaitMatch(n, "ssi status", `(?s)Nothing is wrong.*Risks.*the versions of ssi differ`)
+			c.OpenHealthViews(n).Wait(c, "^warning version 0$")
 		}
 		// older nodes may lack clusterwide IPC
 		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new")
