@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/applet"
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
@@ -21,6 +23,11 @@ import (
 func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 	opts := rexec.Options{Node: r.Node, Argv: r.Argv, Path: r.Path, Dir: r.Dir, Stdout: r.Stdout, Stderr: r.Stderr,
 		TTY: rexec.TTYNever}
+	if r.Node != 0 && len(r.Argv) > 0 && slices.Contains([]string{"systemctl", "service"}, filepath.Base(r.Argv[0])) {
+		if err := os.Setenv(api.LocalUnitsEnv, "1"); err != nil { // the caller has chosen the node
+			return 0, err
+		}
+	}
 	if len(r.Env) > 0 {
 		opts.Env = append(os.Environ(), r.Env...)
 	}

@@ -33,7 +33,7 @@ func roleEntries() []applet.Entry {
 	tty := func(args []string) bool { return len(args) == 1 && boot.ValidTerminal(args[0]) }
 	class := func(args []string) bool { return len(args) == 0 || !strings.HasPrefix(args[0], "-") }
 	relayWords := func(args []string) bool {
-		return len(args) == 0 || len(args) == 2 && args[0] == node.RelayWhere ||
+		return len(args) == 0 || len(args) == 2 && (args[0] == node.RelayWhere || args[0] == node.RelayNodes) ||
 			len(args) == 1 && slices.Contains([]string{node.RelayStdio, node.RelayBus, world.ArgGuard}, args[0])
 	}
 	some := func(args []string) bool { return len(args) > 0 }

@@ -127,6 +127,9 @@ func resolvePlace(ctx context.Context, env *Env, text string) string {
 func printFailures(w io.Writer, s *api.ServiceState, name string) {
 	to, reason := s.Moved[name], "manually"
 	for _, f := range s.Failures {
+		if s.Follows[f.Service] == name && f.MovedTo == to {
+			reason = fmt.Sprintf("because %s failed on node %d", f.Service, f.Node)
+		}
 		if f.Service != name {
 			continue
 		}
@@ -136,8 +139,21 @@ func printFailures(w io.Writer, s *api.ServiceState, name string) {
 			reason = fmt.Sprintf("because it failed on node %d", f.Node)
 		}
 	}
-	if to != 0 {
+	if to != 0 && s.Follows[name] == "" {
 		fmt.Fprintf(w, "It was moved to node %d %s.\n", to, reason)
+	}
+}
+
+// printGroup prints which services move with a service, and whether it was stopped.
+func printGroup(w io.Writer, s *api.ServiceState, name string) {
+	if group := service.Group(s, name); group[0] != name {
+		fmt.Fprintf(w, "It follows %s because of a dependency.\n", group[0])
+	} else if len(group) > 1 {
+		fmt.Fprintf(w, "It takes along %s.\n", strings.Join(group[1:], ", "))
+	}
+	if at, stopped := s.Stopped[name+".service"]; stopped {
+		fmt.Fprintf(w, "It was stopped at %s, and stays stopped until `systemctl start %s`.\n",
+			at.Local().Format(time.DateTime), name)
 	}
 }
 
@@ -178,7 +194,7 @@ node moves if that does not help. Requires root.`,
 			if err != nil {
 				return notThere(cmd, err)
 			}
-			if err := service.Reload(ctx); err != nil {
+			if err := errors.Join(service.PlaceFollowers(ctx), service.Reload(ctx)); err != nil {
 				return fmt.Errorf("%s was written but not loaded: %w", file, err)
 			}
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
@@ -240,7 +256,6 @@ remove it with rm. Reusing a name replaces the earlier service. Requires root.`,
 				return err
 			}
 			c.Argv = append([]string{path}, args[1:]...)
-			_, replaced := s.Units[name]
 			if err := service.MakeUnit("", name, c, place); err != nil {
 				return err
 			}
@@ -250,8 +265,8 @@ remove it with rm. Reusing a name replaces the earlier service. Requires root.`,
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
-			if replaced { // what runs is the old command
-				systemctl(ctx, env, 0, "try-restart", name)
+			for _, n := range s.Held[name] { // they have the old command
+				systemctl(ctx, env, n, "restart", name)
 			}
 			return awaitPlace(ctx, env, name, place)
 		},
@@ -310,25 +325,34 @@ be any or init. Requires root.`,
 			if err != nil {
 				return err
 			}
-			ran := isActive(ctx, env, to, name)
+			before, err := readServices(ctx, env)
+			if err != nil {
+				return err
+			}
+			group := service.Group(&before, name)
+			running := activeUnits(ctx, env, group)
 			order := api.ServiceMoveParams{Service: name, Node: to}
 			if _, err := Call[struct{}](ctx, env, api.MethodServiceMove, order); err != nil {
 				return err
 			}
 			var failed api.ServiceFailure
 			held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool {
-				failed = s.FailureOn(name, to)
+				for _, member := range group {
+					if f := s.FailureOn(member, to); f.MovedTo != 0 {
+						failed = f
+					}
+				}
 				return slices.Contains(s.Held[name], to) || failed.MovedTo != 0
 			})
 			if failed.MovedTo != 0 {
 				return fmt.Errorf("%s failed on node %d and was moved to node %d: %s; see `ssi journal -u %[1]s`",
-					name, to, failed.MovedTo, printable(failed.Cause))
+					failed.Service, to, failed.MovedTo, printable(failed.Cause))
 			}
 			if err != nil {
 				return err
 			}
-			if ran && !isActive(ctx, env, to, name) { // it is not enabled: somebody had started it
-				systemctl(ctx, env, to, "start", name)
+			if err := startAgain(ctx, env, to, running); err != nil { // an older node starts only enabled units
+				return err
 			}
 			return tellService(ctx, env, name, held)
 		},
@@ -360,6 +384,7 @@ func serviceWhy(env *Env) *cobra.Command {
 				if err := startFailure(&s, name); err != nil {
 					fmt.Fprintf(env.Stdout, "%v.\n", err)
 				}
+				printGroup(env.Stdout, &s, name)
 				printFailures(env.Stdout, &s, name)
 				fmt.Fprintf(env.Stdout, "Nodes %s run services.\n", numbers(s.Nodes))
 			case !service.Installed("", name):

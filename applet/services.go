@@ -2,12 +2,14 @@ package applet
 
 import (
 	"errors"
+	"os"
 	"os/exec"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"ssi/init/world"
+	"ssi/internal/api"
 )
 
 func newServices(*Env) *cobra.Command {
@@ -31,6 +33,9 @@ a command, it lists the services. Requires root.`,
 			}
 			if len(args) == 0 {
 				args = []string{"systemctl", "list-units", "--type=service", "--no-pager"}
+			}
+			if err := os.Setenv(api.LocalUnitsEnv, "1"); err != nil {
+				return err
 			}
 			err := world.Execute(args)
 			if exit := new(exec.ExitError); errors.As(err, &exit) {

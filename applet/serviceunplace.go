@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
@@ -27,10 +28,16 @@ roots, it keeps running as a service of its machine. Requires root.`,
 			if err != nil {
 				return err
 			}
-			held := s.Held[name]
-			restart := len(held) > 0 && s.Own[held[0]] == nil && isActive(ctx, env, held[0], name)
-			if err := service.RemovePlace("", name); err != nil {
+			var running []string
+			if held := s.Held[name]; len(held) > 0 && s.Own[held[0]] == nil {
+				running = activeUnits(ctx, env, service.Group(&s, name))
+			}
+			unplaced, leader, err := service.Unplace(ctx, name)
+			if err != nil {
 				return notThere(cmd, err)
+			}
+			if leader != "" && leader == s.Follows[name] {
+				return errno.New(errno.Invalid, "", 0, "%s has no placement of its own; it follows %s", name, leader)
 			}
 			if err := service.Reload(ctx); err != nil {
 				return err
@@ -38,16 +45,26 @@ roots, it keeps running as a service of its machine. Requires root.`,
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
-			if err := awaitUnplaced(ctx, env, name); err != nil {
-				return err
+			for _, member := range unplaced {
+				if err := awaitUnplaced(ctx, env, member); err != nil {
+					return err
+				}
+			}
+			if leader != "" {
+				fmt.Fprintf(env.Stdout, "%s follows %s now.\n", name, leader)
+				held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool { return s.Follows[name] != "" })
+				if err != nil {
+					return err
+				}
+				return startAgain(ctx, env, held[0], running)
 			}
 			nodes := []id.Node{0}
 			if service.OnEveryNode(name) {
 				nodes = s.Nodes
 			}
 			for _, n := range nodes {
-				if restart && !systemctl(ctx, env, n, "start", name) {
-					return fmt.Errorf("%s has no placement now, but did not start; see `systemctl status %[1]s`", name)
+				if err := startAgain(ctx, env, n, running); err != nil {
+					return fmt.Errorf("%s has no placement now, but %w", name, err)
 				}
 			}
 			fmt.Fprintf(env.Stdout, "%s has no placement now.\n", name)

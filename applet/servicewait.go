@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"ssi/internal/api"
@@ -68,7 +69,9 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 			progress = "Waiting for the next node to load the unit …"
 		case !there(&s):
 			progress = fmt.Sprintf("Still running on node %s …", numbers(held))
-		case len(s.Started[name]) < len(held):
+		case slices.ContainsFunc(service.Group(&s, name), func(member string) bool {
+			return !slices.Equal(s.Held[member], held) || len(s.Started[member]) < len(held)
+		}):
 			progress = fmt.Sprintf("Starting on node %s …", numbers(held))
 		default:
 			return held, startFailure(&s, name)
@@ -95,9 +98,43 @@ func startFailure(s *api.ServiceState, name string) error {
 	return nil
 }
 
+// activeUnits returns the active units of the named services.
+func activeUnits(ctx context.Context, env *Env, names []string) (active []string) {
+	var units []string
+	for _, name := range names {
+		units = append(units, name+".socket", name+".timer", name+".path", name+".service")
+	}
+	if len(units) == 0 {
+		return nil
+	}
+	var out strings.Builder
+	_, _ = env.Exec(ctx, ExecRequest{Name: "service", Dir: "/", Stdout: &out, Stderr: io.Discard,
+		Argv: append([]string{"systemctl", "is-active", "--"}, units...)})
+	for i, state := range strings.Fields(out.String()) {
+		if state == "active" && i < len(units) {
+			active = append(active, units[i])
+		}
+	}
+	return active
+}
+
+// startAgain starts those of the units that are not active on a node.
+func startAgain(ctx context.Context, env *Env, n id.Node, units []string) error {
+	for _, unit := range units {
+		if !systemctl(ctx, env, n, "is-active", unit) && !systemctl(ctx, env, n, "start", unit) {
+			return fmt.Errorf("%s did not start again; see `systemctl status %[1]s`", unit)
+		}
+	}
+	return nil
+}
+
 // tellService says where a service runs, if it does.
 func tellService(ctx context.Context, env *Env, name string, held []id.Node) error {
 	if !isActive(ctx, env, held[0], name) {
+		if s, err := readServices(ctx, env); err == nil && !s.Stopped[name+".service"].IsZero() {
+			fmt.Fprintf(env.Stdout, "%s is now placed on node %s, and stays stopped.\n", name, numbers(held))
+			return nil
+		}
 		return fmt.Errorf("%s is now placed on node %s but %w: it has exited or is not enabled; "+
 			"see `systemctl status %[1]s`",
 			name, numbers(held), errIdle)

@@ -24,11 +24,20 @@ const RelayBus = "bus"
 // RelayWhere and a unit have it print the other node where that runs, if it does.
 const RelayWhere = "where"
 
+// RelayNodes and a unit make it print the nodes of service.NodesOf.
+const RelayNodes = "nodes"
+
 // stampEnv has the service.Stamp of that node.
 const stampEnv = "SSI_UNITS"
 
 // RunRelay is the role relay.
 func RunRelay(args []string) int {
+	if len(args) == 2 && args[0] == RelayNodes {
+		for _, n := range service.NodesOf(args[1]) {
+			fmt.Println(n)
+		}
+		return 0
+	}
 	if len(args) == 2 {
 		if n := service.NodeOf(args[1]); n != 0 {
 			fmt.Println(n)
@@ -81,5 +90,6 @@ func serveOther(ctx context.Context) error {
 			return err
 		}
 	}
+	_ = service.CreateRuntimeFiles(ctx) // the node daemon reports a failure
 	return service.Stdio(service.HereSocket, os.Stdin, os.Stdout)
 }

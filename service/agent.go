@@ -2,6 +2,7 @@ package service
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -54,6 +55,7 @@ type Services struct {
 	doubt  chan struct{}               // holds one value when units may have failed, for review
 
 	suspicion chan struct{} // holds one value when monitor should inspect the services
+	reloaded  chan struct{} // holds one value when upkeepInput has changed
 
 	mu       sync.Mutex
 	serving  bool
@@ -69,6 +71,11 @@ type Services struct {
 	health     map[string]*health // of the placed services that this node holds
 	jobChanges uint64             // counts the starts and ends of jobs
 	rewritten  chan struct{}      // see Sockets
+
+	wasActive   map[string][]string // see noteActive
+	upkeepInput upkeepInput
+	graph       *graph               // from upkeep; it is not modified
+	stopped     map[string]time.Time // api.ServiceState.Stopped; it is not modified
 
 	// Of look alone.
 	files  files
@@ -89,7 +96,8 @@ type files struct {
 func New(c Config) *Services {
 	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
 		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
-		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{}}
+		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{},
+		reloaded: make(chan struct{}, 1), graph: newGraph(found{}), wasActive: map[string][]string{}}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -97,6 +105,10 @@ func (s *Services) Register(a *api.Server) {
 	a.Handle(api.MethodServiceMove,
 		api.Limited(true, api.Answers(func(ctx context.Context, p api.ServiceMoveParams) (struct{}, error) {
 			return struct{}{}, s.move(ctx, p)
+		})))
+	a.Handle(api.MethodServiceRequest,
+		api.Limited(true, api.Answers(func(ctx context.Context, p api.ServiceRequestParams) (struct{}, error) {
+			return struct{}{}, s.recordRequest(ctx, p)
 		})))
 }
 
@@ -173,6 +185,7 @@ func (s *Services) Run(ctx context.Context) {
 	wg.Go(func() { s.extend(ctx) })
 	wg.Go(func() { s.review(ctx) })
 	wg.Go(func() { s.monitor(ctx) })
+	wg.Go(func() { s.upkeep(ctx) })
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	var generated time.Time
@@ -282,20 +295,23 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 		differs = disputes(&next, own.Units, func(name string) bool { return Installed("", name) })
 	} else {
 		s.compare(ctx, wg, time.Now(), &next, own, root)
+		if next.Stamp == own.Stamp && own.Follows != nil {
+			next.Follows = own.Follows
+		}
 	}
-	for _, name := range left {
-		hold(&next, name, self, false)
-	}
+	s.handOver(&next, left)
 	around := Around{Able: able(next.Nodes, members), Init: initFor(view, members), Home: root.Node}
 	if root.Outside {
 		around.Home = 0
 	}
 	dropOutdatedMoves(&next, state.Units)
+	dropOutdatedStops(&next)
 	failures := s.confirmedFailures()
 	restarts := recordFailures(&next, self, failures, around, time.Now())
+	moveFollowers(&next, around)
 	take, leave := Decide(&next, self, around)
 	unread := func(name string) bool { return own.unread(&next, name) }
-	take = slices.DeleteFunc(take, unread)
+	take = slices.DeleteFunc(take, func(name string) bool { return slices.ContainsFunc(Group(&next, name), unread) })
 	if !own.Own { // else its files stay as they are, and others run the service
 		leave = slices.DeleteFunc(leave, unread)
 	}
@@ -317,7 +333,8 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 			return err
 		}
 	}
-	if err := s.tellRoutes(routesOf(&next, self, root)); err != nil {
+	routes := routesOf(&next, self, root)
+	if err := s.tellRoutes(routes); err != nil {
 		return err
 	}
 	var homeless []string
@@ -326,9 +343,14 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.homeless, s.differs = homeless, differs
+	s.homeless, s.differs, s.stopped = homeless, append(differs, s.graph.separated(&next, routes)...), next.Stopped
+	if in := (upkeepInput{own.Stamp, !own.Own && cmp.Or(around.Home, around.Init) == self}); in != s.upkeepInput {
+		s.upkeepInput = in
+		signal(s.reloaded)
+	}
 	for _, name := range left {
 		delete(s.left, name)
+		delete(s.wasActive, name)
 	}
 	s.carryOut(ctx, wg, &next, leave)
 	return nil
@@ -401,39 +423,6 @@ func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Tim
 			}
 		}
 	}
-}
-
-// move notes where somebody wants a service.
-func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
-	return s.update(ctx, func(state *api.ServiceState) (bool, error) {
-		u, ok := state.Units[p.Service]
-		if !ok {
-			return false, errno.New(errno.NotFound, "move", 0,
-				"%s is not placed by the cluster; run `ssi service place %s any` first",
-				p.Service, p.Service)
-		}
-		if place, err := ParsePlace(u.Place); err != nil || place.Kind != PlaceAny && place.Kind != PlaceInit {
-			return false, errno.New(errno.Invalid, "move", 0,
-				"%s sets the fixed placement %q; change it with `ssi service place`", u.From, u.Place)
-		}
-		if p.Node != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), p.Node) {
-			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"the node is not accepting placed services now")
-		}
-		if p.Node != 0 && !agrees(state, p.Service, p.Node) {
-			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"%s is not installed on that node, or its placement there is missing or different", p.Service)
-		}
-		for i, f := range state.Failures {
-			if f.Service == p.Service { // this move replaces the failovers
-				state.Failures[i].MovedTo = 0
-			}
-		}
-		if state.Moved[p.Service] = p.Node; p.Node == 0 {
-			delete(state.Moved, p.Service)
-		}
-		return true, nil
-	})
 }
 
 // tellRoutes tells Relay where services run, if that is news.

@@ -12,12 +12,17 @@
 // Each node monitors the services that it holds (monitor.go). Observations become failures (health.go), which are
 // counted in the registry and cause a restart or a move (recovery.go).
 //
+// Dependencies between units (graph.go) have two consequences. Services without a placement follow the placed service
+// that affects them (group.go). The Relay turns a request of systemctl into jobs on all nodes that it concerns
+// (transaction.go, spread.go), and records stops in the registry (stopped.go).
+//
 // # Goroutines and locks
 //
 //	Run          watches the registry, membership and unit files, and waits for the other goroutines
 //	extend       extends the services' lease
 //	review       clears failures that have been resolved
 //	monitor      inspects the services, and has one goroutine per running health check
+//	upkeep       creates runtime files and places followers after a reload
 //	begin        one per service that is starting or stopping
 //	Services.mu  a leaf lock, but held while accessing files in /run and /sys
 //

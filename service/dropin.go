@@ -1,6 +1,7 @@
 package service
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -36,14 +37,20 @@ func Name(root, unit string) string {
 	return name
 }
 
-// Installed reports whether a root has a service: a unit, or a script of System V.
+// Installed reports whether a root has a service: a unit, also one that only activates another, or a System V script.
 func Installed(root, name string) bool {
 	places := []string{filepath.Join("/etc/init.d", name)}
 	for _, dir := range unitDirs() {
 		template, _, instance := strings.Cut(name, "@")
-		places = append(places, filepath.Join(dir, name+".service"))
-		if instance {
-			places = append(places, filepath.Join(dir, template+"@.service"))
+		for _, kind := range []string{".service", ".timer", ".path"} {
+			places = append(places, filepath.Join(dir, name+kind))
+			if instance {
+				places = append(places, filepath.Join(dir, template+"@"+kind))
+			}
+		}
+		if text, _ := whole.Read(filepath.Join(root, dir, name+".socket"), maxFile); bytes.Contains(text,
+			[]byte("\nService=")) {
+			return true
 		}
 	}
 	for _, path := range places {
@@ -87,7 +94,21 @@ func WritePlace(root, name string, u api.ServiceUnit, check Check) (file string,
 
 // RemovePlace removes the file of WritePlace, unless another file also places the service. systemd has to reload.
 func RemovePlace(root, name string) error {
-	own := filepath.Join(root, unitDirs()[0], name+".service.d", dropIn)
+	if err := checkRemovable(root, name); err != nil {
+		return err
+	}
+	file := placeFile(root, name)
+	defer func() { _ = os.Remove(filepath.Dir(file)) }() // if there is nothing else
+	return os.Remove(file)
+}
+
+func placeFile(root, name string) string {
+	return filepath.Join(root, unitDirs()[0], name+".service.d", dropIn)
+}
+
+// checkRemovable returns an error unless only the file of WritePlace places a service.
+func checkRemovable(root, name string) error {
+	own := placeFile(root, name)
 	for _, file := range filesOf(root, name+".service") {
 		text, _ := whole.Read(file, maxFile) // the generator ignores an unreadable file too
 		if strings.HasPrefix(string(text), made) {
@@ -100,8 +121,7 @@ func RemovePlace(root, name string) error {
 	if _, err := os.Lstat(own); err != nil || strings.Contains(name, "/") {
 		return errno.New(errno.NotFound, "", 0, "%q has no placement; `ssi service` lists the placed services", name)
 	}
-	defer func() { _ = os.Remove(filepath.Dir(own)) }() // if there is nothing else
-	return os.Remove(own)
+	return nil
 }
 
 // OnEveryNode reports whether a service that has no place runs on every node for itself.

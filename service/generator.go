@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/unit"
 
@@ -57,6 +58,11 @@ type found struct {
 	Others []string          `json:"others"`
 	Alias  map[string]string `json:"alias"` // other names of units
 	Wrong  []string          `json:"wrong"`
+
+	Generated int64             `json:"generated"` // identifies the run of the generator
+	Single    []string          `json:"single"`    // units that by default run on one node of a shared root
+	Linked    []string          `json:"linked"`    // units that may have dependencies; see mayLink
+	Follows   map[string]string `json:"follows"`   // the leader of each follower
 }
 
 func loadFound() (f found, err error) {
@@ -76,7 +82,7 @@ func Generate(root, to string, far, own bool) error {
 	if err != nil {
 		return err
 	}
-	f.Own = own
+	f.Own, f.Generated = own, time.Now().UnixNano()
 	for name, u := range f.Units {
 		err = errors.Join(err, generateMonitorUnits(to, name, f.Checks[name]))
 		if u.Place == PlaceEvery { // also on a node that has lost the others
@@ -127,7 +133,7 @@ func writeDropIn(to, unit, text string) error {
 // read looks at all unit files. Of two with the same name the first counts, as in systemd.unit(5).
 func read(root string, far bool) (found, error) {
 	f := found{Units: map[string]api.ServiceUnit{}, Sockets: map[string][]api.PortRange{}, Alias: map[string]string{},
-		Checks: map[string]Check{}}
+		Checks: map[string]Check{}, Follows: map[string]string{}, Single: []string{}}
 	stamp, seen, options := sha256.New(), map[string]bool{}, map[string][]string{}
 	for _, dir := range unitDirs() {
 		if _, err := os.Readlink(root + "/lib"); err == nil && strings.HasPrefix(dir, "/lib/") { // to /usr/lib
@@ -174,8 +180,11 @@ func read(root string, far bool) (found, error) {
 			if bytes.Contains(text, []byte("["+section+"]")) {
 				options[owner] = append(options[owner], file)
 			}
-			if far && !drop && !everywhere(owner) && !early(text) {
-				f.Others = append(f.Others, owner)
+			if !drop && !everywhere(owner) && !early(text) {
+				f.Single = append(f.Single, owner)
+			}
+			if !early(text) && mayLink(text) {
+				f.Linked = append(f.Linked, owner)
 			}
 			return nil
 		})
@@ -188,8 +197,8 @@ func read(root string, far bool) (found, error) {
 			continue
 		}
 		fmt.Fprintln(stamp, name)
-		if far && !everywhere(name) {
-			f.Others = append(f.Others, name)
+		if !everywhere(name) {
+			f.Single = append(f.Single, name)
 		}
 	}
 	units := map[string][]string{} // by their own names
@@ -204,10 +213,12 @@ func read(root string, far bool) (found, error) {
 	for name := range f.Units {
 		f.Sockets[name] = socketsOf(root, name)
 	}
-	f.Others = slices.DeleteFunc(f.Others, func(unit string) bool {
-		_, placed := f.Units[strings.TrimSuffix(unit, path.Ext(unit))]
-		return placed
-	})
+	marked := f
+	f.Follows = maps.Clone(f.Follows)
+	maps.DeleteFunc(f.Follows, func(_, leader string) bool { return !marked.leads(leader) })
+	if far {
+		f.Others = slices.DeleteFunc(slices.Clone(f.Single), f.placed)
+	}
 	slices.Sort(f.Others)
 	f.Others = slices.Compact(f.Others)
 	slices.Sort(f.Wrong)
@@ -243,6 +254,23 @@ func (f found) owner(unit string) string {
 	return name
 }
 
+// placed reports whether a unit belongs to a service with a placement.
+func (f found) placed(unit string) bool {
+	_, placed := f.Units[stem(unit)]
+	return placed && slices.Contains(kinds(), path.Ext(unit))
+}
+
+// single reports whether a unit or its template is in f.Single.
+func (f found) single(unit string) bool {
+	template, _, instance := strings.Cut(unit, "@")
+	return !essential(stem(unit)) &&
+		(slices.Contains(f.Single, unit) || instance && slices.Contains(f.Single, template+"@"+path.Ext(unit)))
+}
+
+func (f found) samePlaces(other found) bool {
+	return maps.Equal(f.Units, other.Units) && maps.Equal(f.Follows, other.Follows)
+}
+
 // has reports whether a unit is one of a service, also of one that has just lost its place.
 func (f found) has(name, unit string) bool {
 	return f.owner(unit) == name || slices.Contains(f.units(name), unit)
@@ -272,6 +300,7 @@ func aliasOf(file string) string {
 // place notes what files say about the place of a unit: the last one counts.
 func (f *found) place(owner string, files []string) {
 	name, u, check := strings.TrimSuffix(owner, path.Ext(owner)), api.ServiceUnit{}, Check{}
+	leader := ""
 	wrong := func(format string, args ...any) {
 		f.Wrong = append(f.Wrong, fmt.Sprintf(format, args...))
 	}
@@ -301,7 +330,7 @@ func (f *found) place(owner string, files []string) {
 				if u.From != "" && u.From != file {
 					wrong("%s and %s both place %s; the latter applies", u.From, file, owner)
 				}
-				u.From = file
+				u.From, leader = file, leaderIn(text)
 			}
 		}
 	}
@@ -318,6 +347,9 @@ func (f *found) place(owner string, files []string) {
 	default:
 		if f.Units[name] = u; check.Target != "" {
 			f.Checks[name] = check
+		}
+		if leader != "" {
+			f.Follows[name] = leader
 		}
 	}
 }
@@ -357,6 +389,13 @@ func everywhere(unit string) bool {
 		ok, _ := path.Match(pattern, name)
 		return ok
 	})
+}
+
+// perMachine reports whether a unit by default runs on every node, and is not part of systemd or of a session.
+func perMachine(unit string) bool {
+	name := stem(unit)
+	return slices.Contains(kinds(), path.Ext(unit)) && everywhere(unit) && !essential(name) &&
+		!strings.Contains(name, "@") && name != "rescue" && name != "emergency"
 }
 
 // essential reports whether a service is part of what runs the others.

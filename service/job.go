@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,7 @@ const (
 type job struct {
 	stops  bool
 	cancel context.CancelFunc
+	done   <-chan struct{}
 }
 
 // carryOut begins what is to be done to the services here. The caller holds s.mu.
@@ -37,29 +39,44 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 	self, here := s.Cluster.Self(), flagged()
 	s.running = 0
 	s.selectMonitored(state, leave)
-	for name, held := range state.Held {
+	for _, name := range startSequence(state) {
+		held := state.Held[name]
 		if !slices.Contains(held, self) {
 			continue
 		}
 		s.running++
 		j, busy := s.jobs[name]
+		leader, leaderBusy := s.jobs[state.Follows[name]]
 		own, address := s.own, s.own.Units[name].Address
 		switch gives := slices.Contains(leave, name); {
 		case busy && !j.stops && (gives || addressOf(name) != address):
 			j.cancel() // it need not get ready any more
 		case busy:
 		case gives:
-			s.begin(ctx, wg, name, opStop, func(ctx context.Context) error { return stopHere(ctx, name, own) })
+			s.begin(ctx, wg, name, opStop, func(ctx context.Context) error {
+				return errors.Join(s.noteActive(ctx, own, leave), stopHere(ctx, name, own, leave))
+			})
 		case s.own.unread(state, name):
 		case !slices.Contains(here, name) && len(held) > copiesOf(state.Units[name]):
 			// others that have it from before end first
+		case !slices.Contains(here, name) && hasStopped(state, name) &&
+			slices.ContainsFunc(Group(state, name), func(member string) bool { return s.jobs[member].done != nil }):
+			// with its flag, the start of another member could pull it in
 		case !slices.Contains(here, name) || addressOf(name) != address:
 			if err := errors.Join(extend(s.Cluster.ServingUntil()), dropAddress(addressOf(name)),
 				os.WriteFile(flag(name), []byte(address), 0o644)); err != nil {
 				s.failed[name] = err
 				continue
 			}
-			s.begin(ctx, wg, name, opStart, func(ctx context.Context) error { return s.startHere(ctx, name, own) })
+			s.begin(ctx, wg, name, opStart, func(ctx context.Context) error {
+				if leaderBusy { // the leader's address comes first
+					select {
+					case <-leader.done:
+					case <-ctx.Done():
+					}
+				}
+				return s.startHere(ctx, name, own, state.Resume)
+			})
 		default:
 			s.repair(ctx, wg, name, address)
 		}
@@ -74,6 +91,19 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 	if err := end(strays, s.own); err != nil {
 		s.Log.Warn("cannot stop services that are placed on other nodes", "op", "service", "err", err)
 	}
+}
+
+// startSequence returns the held services: leaders, then followers, and then those that stay stopped.
+func startSequence(state *api.ServiceState) []string {
+	rank := func(name string) int {
+		if hasStopped(state, name) {
+			return 2
+		} else if state.Follows[name] != "" {
+			return 1
+		}
+		return 0
+	}
+	return slices.SortedFunc(maps.Keys(state.Held), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
 // selectMonitored updates s.health to the placed services that stay on this node. The caller holds s.mu.
@@ -110,7 +140,7 @@ func (s *Services) repair(ctx context.Context, wg *sync.WaitGroup, name, address
 func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name, what string, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stops := what == opStop
-	s.jobs[name] = job{stops: stops, cancel: cancel}
+	s.jobs[name] = job{stops: stops, cancel: cancel, done: ctx.Done()}
 	s.jobChanges++
 	if s.Log.Info("service job", "op", what, "service", name); what == opRestart {
 		what = opStart // a failed start stays visible until it is repaired
@@ -143,11 +173,14 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name, what str
 }
 
 // startHere starts a service, with its address as soon as no other machine uses that.
-func (s *Services) startHere(ctx context.Context, name string, own found) error {
+func (s *Services) startHere(ctx context.Context, name string, own found, resume []string) error {
 	if err := s.takeAddress(ctx, name, opStart, own.Units[name].Address); err != nil {
 		return err
 	}
-	return start(ctx, name, own)
+	s.mu.Lock() // this also waits until carryOut has written the flags of the whole group
+	stopped := s.stopped
+	s.mu.Unlock()
+	return start(ctx, name, own, stopped, resume)
 }
 
 // takeAddress gives this node the address of a service, if it has one. It tries until ctx ends.
@@ -188,8 +221,8 @@ func (s *Services) takeAddress(ctx context.Context, name, what, address string) 
 type stillRuns struct{ error }
 
 // stopHere stops a service; if it does not end by itself, it is killed.
-func stopHere(ctx context.Context, name string, own found) error {
-	err := stop(ctx, name, own)
+func stopHere(ctx context.Context, name string, own found, leaving []string) error {
+	err := stop(ctx, name, own, leaving)
 	if ctx.Err() != nil { // the next node daemon goes on with it
 		return stillRuns{ctx.Err()}
 	}

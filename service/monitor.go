@@ -59,11 +59,6 @@ func (s *Services) monitorConnection(ctx context.Context) error {
 	var checks sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() { cancel(); checks.Wait(); c.Close() }()
-	if own, err := loadFound(); err == nil && own.Checks == nil { // an older version has generated the units
-		if err := Reload(ctx); err != nil {
-			return err
-		}
-	}
 	signals := make(chan *dbus.PropertiesUpdate, maxSignals)
 	c.SetPropertiesSubscriber(signals, make(chan error)) // errors are dropped; the ticker covers lost signals
 	tick := time.NewTicker(monitorInterval)
@@ -106,7 +101,10 @@ func (s *Services) inspect(ctx context.Context, c *dbus.Conn, names []string) er
 			err = s.inspectUnit(ctx, c, name, listed)
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return s.forgetStops(ctx, c, names)
 }
 
 // inspectUnit reads the state of a service that may be unhealthy, and wakes Run if it has work to do.
@@ -126,6 +124,9 @@ func (s *Services) inspectUnit(ctx context.Context, c *dbus.Conn, name string, c
 	} else if jobs != s.jobChanges { // u may be outdated
 		signal(s.suspicion)
 		return nil
+	}
+	if s.own.Follows[name] != "" { // a broken client must not make the service that it uses move
+		u.enabled = u.part
 	}
 	before := h.confirmed
 	if h.observeUnit(u); h.confirmed != before {

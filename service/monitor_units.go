@@ -52,9 +52,10 @@ type unitState struct {
 	activated           uint64 // likewise for one run
 	busy                bool   // systemd has a job for the unit
 	wanted              bool   // its watchUnit is active
-	enabled             bool
-	batch               bool // it is a oneshot or timer job, which must not be repeated
-	young               bool // it has been active for less than its start timeout
+	enabled             bool   // itself, or through a unit that activates it
+	part                bool   // another service starts it
+	batch               bool   // it is a oneshot or timer job, which must not be repeated
+	young               bool   // it has been active for less than its start timeout
 }
 
 // crashed reports whether the unit has failed, even if systemd is going to restart it.
@@ -78,8 +79,17 @@ func readUnit(ctx context.Context, c *dbus.Conn, name string) (u unitState, err 
 	job, _ := all["Job"].([]any)
 	u = unitState{active: text("ActiveState"), sub: text("SubState"), result: text("Result"),
 		changed: number("StateChangeTimestampMonotonic"), activated: number("ActiveEnterTimestampMonotonic"),
-		busy: len(job) > 0 && job[0] != uint32(0), wanted: watch.Value.Value() == "active",
-		enabled: len(list("WantedBy"))+len(list("RequiredBy")) > 0}
+		busy: len(job) > 0 && job[0] != uint32(0), wanted: watch.Value.Value() == "active"}
+	wanters := wantersIn(all)
+	u.part = slices.ContainsFunc(wanters, func(by string) bool { return !isTarget(by) })
+	u.enabled = len(wanters) > 0
+	for _, trigger := range list("TriggeredBy") {
+		by, err := wantersOf(ctx, c, trigger)
+		if err != nil {
+			return u, fmt.Errorf("read the state of %s: %w", trigger, err)
+		}
+		u.enabled = u.enabled || len(by) > 0
+	}
 	u.batch = text("Type") == "oneshot" && all["RemainAfterExit"] != true ||
 		slices.ContainsFunc(list("TriggeredBy"), func(by string) bool { return strings.HasSuffix(by, ".timer") })
 	u.young = uint64(time.Now().UnixMicro())-number("ActiveEnterTimestamp") < number("TimeoutStartUSec")

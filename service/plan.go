@@ -74,7 +74,7 @@ func Decide(s *api.ServiceState, self id.Node, a Around) (take, leave []string) 
 	for name := range s.Units {
 		want, held := Wanted(s, name, a), s.Held[name]
 		if wanted := slices.Contains(want, self); wanted && !slices.Contains(held, self) &&
-			len(held) < copiesOf(s.Units[name]) {
+			len(held) < copiesOf(s.Units[name]) && !groupArriving(s, name, self, a) {
 			take = append(take, name)
 		}
 	}

@@ -46,11 +46,12 @@ func recordFailure(s *api.ServiceState, name string, self id.Node, f failure, a 
 	count := s.FailureOn(name, self).Count + 1
 	record := api.ServiceFailure{Service: name, Node: self, Count: count, Last: now.UTC(),
 		Cause: fmt.Sprintf("%.200s", f.cause)}
+	leader := leaderOf(s, name)
 	if place, _ := ParsePlace(s.Units[name].Place); place.Kind == PlaceAny && f.movable &&
 		(f.fatal || count >= failoverCount) && slices.Contains(s.Held[name], self) &&
-		slices.Contains(Wanted(s, name, a), self) {
+		slices.Contains(Wanted(s, leader, a), self) {
 		if record.MovedTo = failoverTarget(s, name, a, now); record.MovedTo != 0 {
-			s.Moved[name] = record.MovedTo
+			s.Moved[leader] = record.MovedTo
 			hold(s, name, self, true) // a move replaces the last of several holders
 		}
 	}

@@ -53,7 +53,8 @@ func RunRelay(far func(n id.Node) *exec.Cmd) error {
 	}
 	failed := make(chan error, len(listeners))
 	go func() { failed <- (&Relay{Systemd: SystemdSocket}).Serve(listeners[1]) }()
-	go func() { failed <- (&Relay{Systemd: SystemdSocket, Far: far, Routes: loadRoutes}).Serve(listeners[0]) }()
+	clusterwide := &Relay{Systemd: SystemdSocket, Far: far, Routes: loadRoutes, planner: &planner{}}
+	go func() { failed <- clusterwide.Serve(listeners[0]) }()
 	return <-failed
 }
 
@@ -70,6 +71,8 @@ type Relay struct {
 	Far func(n id.Node) *exec.Cmd
 	// Routes tells where services run.
 	Routes func() routes
+
+	planner *planner // nil: each request goes to one node
 }
 
 // Serve answers clients until the listener is closed.
@@ -211,10 +214,12 @@ func (c *client) pass(raw []byte) error {
 	if c.Far != nil {
 		r := c.Routes()
 		c.known.Store(&r)
-		if !r.none() {
-			m = decode(raw)
+		if m = decode(raw); m != nil && c.planner != nil && r.Self != 0 {
+			if handled, err := c.spread(m, r); handled {
+				return err
+			}
 		}
-		if m != nil && listsUnits(m) {
+		if m != nil && listsUnits(m) && !r.none() {
 			return c.askAll(m, raw, r)
 		}
 		if m != nil {
@@ -244,18 +249,10 @@ func (c *client) reach(n id.Node) (*far, error) {
 	cmd := c.Far(n)
 	var said bytes.Buffer
 	cmd.Stderr = &said
-	in, err := cmd.StdinPipe()
+	in, from, err := startPiped(cmd)
 	if err != nil {
 		return nil, err
 	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	if err := cmd.Start(); err != nil {
-		return nil, err
-	}
-	from := bufio.NewReader(out)
 	if err := c.greet(in, from); err != nil {
 		_ = in.Close()
 		return nil, fmt.Errorf("%w: %s", cmp.Or(cmd.Wait(), err), strings.TrimSpace(said.String()))
@@ -279,6 +276,19 @@ func (c *client) reach(n id.Node) (*far, error) {
 		}
 	})
 	return f, nil
+}
+
+// startPiped starts a command, and returns its input and output.
+func startPiped(cmd *exec.Cmd) (io.WriteCloser, *bufio.Reader, error) {
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	return in, bufio.NewReader(out), cmd.Start()
 }
 
 // greet begins the talk with another node.

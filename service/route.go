@@ -1,8 +1,10 @@
 package service
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -26,16 +28,26 @@ type routes struct {
 	Home    id.Node            `json:"home"`    // of units that do not run everywhere; 0: this one
 	Service map[string]id.Node `json:"service"` // of services that have a place, without their kind
 	found   found              // what the generator found: which units do not run everywhere, and other names of units
+
+	Self    id.Node              `json:"self"`    // 0 if an older version has written the routes
+	Held    map[string][]id.Node `json:"held"`    // all nodes of each placed service
+	Sharing []id.Node            `json:"sharing"` // the nodes that run services from this node's root
 }
 
 // routesOf is the routes as a node has them.
 func routesOf(s *api.ServiceState, self id.Node, root api.RootInfo) routes {
-	r := routes{Service: map[string]id.Node{}}
+	r := routes{Service: map[string]id.Node{}, Self: self, Held: map[string][]id.Node{}}
+	if s.Own[self] == nil {
+		r.Sharing = slices.DeleteFunc(slices.Clone(s.Nodes), func(n id.Node) bool { return s.Own[n] != nil })
+	}
 	if !root.Outside && root.Node != self {
 		r.Home = root.Node
 	}
 	for name, u := range s.Units {
 		held := s.Held[name]
+		if agrees(s, name, self) {
+			r.Held[name] = held
+		}
 		if u.Place == PlaceEvery || len(held) == 0 || slices.Contains(held, self) || !agrees(s, name, self) {
 			continue
 		}
@@ -91,6 +103,40 @@ func (r routes) node(unit string) id.Node {
 		return r.Home
 	}
 	return 0
+}
+
+// holders returns the nodes that the cluster has chosen for a unit. A per-machine unit has none.
+func (r routes) holders(unit string) []id.Node {
+	switch {
+	case r.found.placed(unit):
+		return r.Held[stem(unit)]
+	case r.found.single(unit) && !r.found.Own:
+		return []id.Node{cmp.Or(r.node(unit), r.Self)}
+	}
+	return nil
+}
+
+// instances returns the nodes that a request for a unit goes to. If local is set, that is one node.
+func (r routes) instances(unit string, local bool) []id.Node {
+	nodes := r.holders(unit)
+	if !r.found.placed(unit) && (perMachine(unit) || isTarget(unit)) {
+		nodes = r.Sharing
+	}
+	if local || len(nodes) == 0 {
+		return []id.Node{cmp.Or(r.node(unit), r.Self)}
+	}
+	return nodes
+}
+
+// NodesOf returns the nodes on which a request of this process for a service acts, or none for this node alone.
+func NodesOf(unit string) []id.Node {
+	r := loadRoutes()
+	cgroup, _ := os.ReadFile("/proc/self/cgroup")
+	nodes := r.instances(r.found.unit(unit), r.found.meansThisNode(strings.Join(os.Environ(), "\x00"), string(cgroup)))
+	if slices.Equal(nodes, []id.Node{r.Self}) {
+		return nil
+	}
+	return nodes
 }
 
 // unitOf is the unit that a message to or from systemd is about; "" if it is about none, or about files, which all

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"ssi/cluster/member"
 	"ssi/cluster/registry"
@@ -79,7 +80,10 @@ func (s *Services) update(ctx context.Context, change func(*api.ServiceState) (b
 func clone(s api.ServiceState) api.ServiceState {
 	s.Nodes, s.Units, s.Held, s.Moved = slices.Clone(s.Nodes), maps.Clone(s.Units), maps.Clone(s.Held),
 		maps.Clone(s.Moved)
-	s.Failures = slices.Clone(s.Failures)
+	s.Failures, s.Resume = slices.Clone(s.Failures), slices.Clone(s.Resume)
+	if s.Stopped = maps.Clone(s.Stopped); s.Stopped == nil {
+		s.Stopped = map[string]time.Time{}
+	}
 	if s.Units == nil {
 		s.Units = map[string]api.ServiceUnit{}
 	}
@@ -102,5 +106,6 @@ func same(a, b api.ServiceState) bool {
 	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) &&
 		maps.Equal(a.Moved, b.Moved) && maps.EqualFunc(a.Held, b.Held, slices.Equal) &&
 		maps.EqualFunc(a.Own, b.Own, maps.Equal) && maps.EqualFunc(a.Started, b.Started, maps.Equal) &&
-		slices.Equal(a.Failures, b.Failures)
+		slices.Equal(a.Failures, b.Failures) && maps.Equal(a.Follows, b.Follows) && maps.Equal(a.Stopped, b.Stopped) &&
+		slices.Equal(a.Resume, b.Resume)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -73,8 +74,9 @@ func Behind(stamp string) bool {
 }
 
 // start starts the units of a service that are enabled; of api.ServiceOthers, as at the start of a machine, only what
-// its target wants.
-func start(ctx context.Context, name string, own found) error {
+// its target wants. It leaves out the stopped units, and adds those to resume.
+func start(ctx context.Context, name string, own found, stopped map[string]time.Time, resume []string) error {
+	_ = CreateRuntimeFiles(ctx) // upkeep reports a failure, and the service may not need them
 	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
 		// templates
 		units := slices.DeleteFunc(slices.Clone(own.units(name)),
@@ -91,17 +93,16 @@ func start(ctx context.Context, name string, own found) error {
 			runs[u.Name] = u.JobType == "start" || u.JobType == "" &&
 				(u.ActiveState == "active" || u.ActiveState == "activating")
 		}
-		by := map[string][]string{}
-		for _, unit := range units {
-			if by[unit], err = wantersOf(ctx, c, unit); err != nil {
-				return fmt.Errorf("%s: %w", unit, err)
-			}
-			// A unit that the cluster has placed need not wait for others, but in run level 1.
-			if name != api.ServiceOthers && len(by[unit]) > 0 && !runs["rescue.target"] {
-				runs[by[unit][0]] = true
-			}
+		units = slices.DeleteFunc(units, func(unit string) bool { return !stopped[unit].IsZero() })
+		if name == api.ServiceOthers || runs["rescue.target"] {
+			units, err = wantedNow(ctx, c, units, runs)
+		} else {
+			units, err = dueUnits(ctx, c, name, units, runs, resume)
 		}
-		return each(ctx, wanted(units, by, runs), func(unit string, done chan<- string) error {
+		if err != nil {
+			return err
+		}
+		return each(ctx, units, func(unit string, done chan<- string) error {
 			_, err := c.StartUnitContext(ctx, unit, "replace", done)
 			if err != nil && unit == name+".service" { // systemd has rejected the start of its dependencies too
 				_, _ = c.StartUnitContext(ctx, watchUnit(name), "fail", nil) // fails in a shutdown
@@ -111,17 +112,77 @@ func start(ctx context.Context, name string, own found) error {
 	})
 }
 
+// wantedNow applies wanted to the dependencies that systemd reports.
+func wantedNow(ctx context.Context, c *dbus.Conn, units []string, runs map[string]bool) (_ []string, err error) {
+	by := map[string][]string{}
+	for _, unit := range units {
+		if by[unit], err = wantersOf(ctx, c, unit); err != nil {
+			return nil, fmt.Errorf("%s: %w", unit, err)
+		}
+	}
+	return wanted(units, by, runs), nil
+}
+
+// dueUnits returns those units of a placed service that have to start. It leaves out a unit that a dependency has
+// already started since the service came to this node.
+func dueUnits(ctx context.Context, c *dbus.Conn, name string, units []string, runs map[string]bool,
+	resume []string) (due []string, _ error) {
+	arrival, err := os.Stat(flag(name))
+	if err != nil {
+		return nil, err
+	}
+	for _, unit := range units {
+		all, err := c.GetAllPropertiesContext(ctx, unit)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", unit, err)
+		}
+		began, _ := all["InactiveExitTimestamp"].(uint64)
+		finished := all["Type"] == "oneshot" && all["ActiveState"] == "inactive"
+		if (finished || all["ActiveState"] == "active") && began > uint64(arrival.ModTime().UnixMicro()) {
+			continue
+		}
+		if enabled, err := reachesBoot(ctx, c, wantersIn(all), runs); err != nil {
+			return nil, err
+		} else if enabled || slices.Contains(resume, unit) {
+			due = append(due, unit)
+		}
+	}
+	return due, nil
+}
+
+// reachesBoot reports whether one of the units runs or is a target to boot into, or is wanted by such a unit.
+func reachesBoot(ctx context.Context, c *dbus.Conn, units []string, runs map[string]bool) (bool, error) {
+	for i := 0; i < len(units); i++ {
+		if runs[units[i]] {
+			return true, nil
+		} else if slices.Index(units, units[i]) < i {
+			continue
+		}
+		all, err := c.GetUnitPropertiesContext(ctx, units[i])
+		if err != nil || all["AllowIsolate"] == true {
+			return err == nil, err
+		}
+		units = append(units, wantersIn(all)...)
+	}
+	return false, nil
+}
+
 // wantersOf is the units that have another one start with them; none if that cannot start.
 func wantersOf(ctx context.Context, c *dbus.Conn, unit string) (by []string, err error) {
 	all, err := c.GetUnitPropertiesContext(ctx, unit)
-	if err != nil || all["LoadState"] != "loaded" {
-		return nil, err
+	return wantersIn(all), err
+}
+
+// wantersIn is wantersOf for the properties of a unit.
+func wantersIn(all map[string]any) (by []string) {
+	if all["LoadState"] != "loaded" {
+		return nil
 	}
-	for _, property := range []string{"WantedBy", "RequiredBy"} {
+	for _, property := range []string{"WantedBy", "RequiredBy", "UpheldBy", "BoundBy"} {
 		names, _ := all[property].([]string)
 		by = append(by, names...)
 	}
-	return by, nil
+	return by
 }
 
 // wanted is those of the units that are wanted by one that runs, or by one of these. What belongs to another target,
@@ -140,8 +201,8 @@ func wanted(units []string, by map[string][]string, runs map[string]bool) (list 
 	return list
 }
 
-// stop stops the units of a service.
-func stop(ctx context.Context, name string, own found) error {
+// stop stops the units of a service, which is one of those that are leaving this node.
+func stop(ctx context.Context, name string, own found, leaving []string) error {
 	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
 		all, err := c.ListUnitsContext(ctx)
 		if err != nil {
@@ -154,18 +215,38 @@ func stop(ctx context.Context, name string, own found) error {
 				running = append(running, u.Name)
 			}
 		}
-		return each(ctx, running, func(unit string, done chan<- string) error {
-			_, err := c.StopUnitContext(ctx, unit, "replace", done)
+		g := newGraph(own)
+		err = g.load(ctx, c, running...)
+		units, mode := g.handover(running, leaving)
+		return errors.Join(err, each(ctx, units, func(unit string, done chan<- string) error {
+			_, err := c.StopUnitContext(ctx, unit, mode, done)
 			return err
-		})
+		}))
 	})
+}
+
+// handover returns the units to stop for a move, and the job mode. The stop must not propagate to a service that stays
+// on this node, because nothing would start that again.
+func (g *graph) handover(units, leaving []string) (_ []string, mode string) {
+	f, all := g.found, g.reach(units, stops)
+	moving := slices.DeleteFunc(slices.Clone(all), func(unit string) bool {
+		return (f.placed(unit) || !f.Own) && !slices.Contains(units, unit) &&
+			!slices.ContainsFunc(leaving, func(name string) bool { return f.has(name, unit) })
+	})
+	if len(moving) == len(all) {
+		return units, "replace"
+	}
+	moving = g.startOrder(moving)
+	slices.Reverse(moving)
+	return moving, "ignore-requirements"
 }
 
 // StopPlaced stops, in order, the services that another node may start when this one has left.
 func StopPlaced(ctx context.Context) error {
 	own, err := loadFound()
-	for _, name := range own.once(flagged()) {
-		err = errors.Join(err, stop(ctx, name, own))
+	leaving := own.once(flagged())
+	for _, name := range leaving {
+		err = errors.Join(err, stop(ctx, name, own, leaving))
 	}
 	return err
 }

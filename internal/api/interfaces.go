@@ -41,6 +41,7 @@ func methods() []method {
 		{MethodRegistryWatch, RegistryWatchParams{}, RegistryEvent{}},
 		{MethodRegistryGrant, LeaseGrantParams{}, LeaseReply{}}, {MethodRegistryRenew, LeaseParams{}, LeaseReply{}},
 		{MethodRegistryRevoke, LeaseParams{}, LeaseReply{}}, {MethodServiceMove, ServiceMoveParams{}, struct{}{}},
+		{MethodServiceRequest, ServiceRequestParams{}, struct{}{}},
 		{MethodPortAdd, PortAddParams{}, struct{}{}}, {MethodPortRemove, PortRemoveParams{}, struct{}{}},
 		{MethodPortList, PortListParams{}, PortList{}},
 		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},

@@ -12,6 +12,12 @@ const KeyServices = "/sys/services"
 // MethodServiceMove has a service run on another node: ServiceMoveParams → nothing.
 const MethodServiceMove = "ssi.service.Move"
 
+// MethodServiceRequest records that systemctl stops or starts placed units: ServiceRequestParams → nothing.
+const MethodServiceRequest = "ssi.service.Request"
+
+// LocalUnitsEnv, if it is 1, makes systemctl act only on this node's instance of a unit that has several.
+const LocalUnitsEnv = "SSI_LOCALUNITS"
+
 // ServiceOthers stands for all services of the shared root that have no place of their own.
 const ServiceOthers = "@others"
 
@@ -37,6 +43,12 @@ type ServiceState struct {
 	Own map[id.Node]map[string]ServiceUnit `json:"own,omitempty"`
 	// Failures has one record for each service and node with a recent failure, oldest first.
 	Failures []ServiceFailure `json:"failures,omitempty"`
+	// Follows names, for each service that is placed because of a dependency, the service that it moves with.
+	Follows map[string]string `json:"follows,omitempty"`
+	// Stopped has the time at which systemctl stopped a unit, such as "db.service". No node starts these units.
+	Stopped map[string]time.Time `json:"stopped,omitempty"`
+	// Resume has the units that a node has stopped for a move. The next node starts them even if they are not enabled.
+	Resume []string `json:"resume,omitempty"`
 }
 
 // ServiceFailure describes the recent failures of a service on one node.
@@ -63,4 +75,10 @@ func (s *ServiceState) FailureOn(service string, n id.Node) ServiceFailure {
 type ServiceMoveParams struct {
 	Service string  `json:"service"`
 	Node    id.Node `json:"node"` // 0: where its place says
+}
+
+// ServiceRequestParams names units, with their kind.
+type ServiceRequestParams struct {
+	Stop  []string `json:"stop,omitempty"`
+	Start []string `json:"start,omitempty"`
 }
