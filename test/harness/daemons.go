@@ -79,11 +79,15 @@ func (c *Cluster) NodeDaemon(n id.Node) (pid string, memory, files int) {
 	return pid, memory, files
 }
 
+// daemonParent is a shell word for the PID of the daemons' parent, which is keeper.WorldPID if ssi runs systemd.
+const daemonParent = "$(test -L /run/systemd/ssi && echo 299 || echo 1)"
+
 // KillDaemon kills a daemon of node n and waits until it has restarted.
 func (c *Cluster) KillDaemon(n id.Node, role string) {
 	c.T.Helper()
 	// A helper of an earlier daemon has the same parent and command line.
-	find := `for p in $(pgrep -P 1 -xf "ssi $0"); do grep -qsvx ssi-stream /proc/$p/comm && echo $p && exit
+	find := `for p in $(pgrep -P ` + daemonParent + ` -xf "ssi $0"); do
+		grep -qsvx ssi-stream /proc/$p/comm && echo $p && exit
 		done; exit 1`
 	before := strings.TrimSpace(c.Must(n, "sh", "-c", find, role))
 	c.Must(n, "kill", "-9", before)

@@ -38,6 +38,9 @@ type faultRecorder struct {
 	lastShm string                // the object that workers use
 	errors  []string              // since takeErrors
 	audit   bool                  // the last fault is over
+
+	services map[string]*serviceHistory
+	resumed  map[id.Node]time.Time // when each node was last resumed from a pause
 }
 
 type nodeWorker struct {
@@ -68,9 +71,11 @@ type faultReply struct {
 
 func newFaultRecorder(t *testing.T, workloads []string, trace io.Writer) *faultRecorder {
 	r := &faultRecorder{t: t, trace: trace, objects: map[string]*objectHistory{}, failed: map[string]bool{},
-		states: map[nodeWorker]*workerState{}, polls: map[id.Node]time.Time{}}
+		states: map[nodeWorker]*workerState{}, polls: map[id.Node]time.Time{},
+		services: map[string]*serviceHistory{}, resumed: map[id.Node]time.Time{}}
 	for _, name := range workloads {
 		switch name {
+		case servicesWorkload:
 		case "migrate":
 			r.workers = append(r.workers, name+"/move")
 		case "onnode":
@@ -142,6 +147,9 @@ func (r *faultRecorder) handle(s *workerSession, e faultEvent) faultReply {
 		return faultReply{Workers: slices.DeleteFunc(slices.Clone(r.workers), func(name string) bool {
 			return r.failed[workloadOf(name)]
 		})}
+	case "service":
+		r.recordService(s.node, e)
+		return faultReply{}
 	case "settings":
 		return faultReply{Shm: r.lastShm, Audit: r.audit}
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
@@ -27,7 +29,7 @@ func (c *faultRun) faultKinds(pattern *regexp.Regexp) []faultKind {
 	for _, signal := range []string{"STOP", "KILL"} {
 		for daemon := range strings.SplitSeq(faultDaemons, "|") {
 			kinds = append(kinds, faultKind{strings.ToLower(signal) + "-" + daemon, func(n, _ id.Node) error {
-				c.WaitConsoleOutput(n, fmt.Sprintf("pkill -%s -P 1 -xf 'ssi %s' && echo sent", signal, daemon), "sent")
+				testkit.Eventually(c.T, "a daemon to signal", func() bool { return c.signalDaemons(n, daemon, unix.SignalNum("SIG"+signal)) })
 				return nil
 			}})
 		}
@@ -92,13 +94,14 @@ func (s *faultSchedule) injectNext(c *faultRun) (names []string) {
 	hand := s.deck[:min(1+s.random.IntN(4), 2, len(s.deck))]
 	s.deck = s.deck[len(hand):]
 	slices.Sort(hand)
+	var victims []id.Node
 	for _, i := range hand {
 		<-time.After(s.between(0, 2*time.Second))
 		nodes := s.random.Perm(faultNodes)
 		n, peer := id.Node(nodes[0]+1), id.Node(nodes[1]+1)
 		c.logf("%s: node %d, peer %d", s.kinds[i].name, n, peer)
 		testkit.Must(c.T, s.kinds[i].inject(n, peer))
-		names = append(names, s.kinds[i].name)
+		names, victims = append(names, s.kinds[i].name), append(victims, n)
 	}
 	// Most faults end shortly before or after a node's lease of 3 s. Some outlast the 45 s until an expulsion.
 	duration := s.between(time.Second, 9*time.Second)
@@ -106,6 +109,7 @@ func (s *faultSchedule) injectNext(c *faultRun) (names []string) {
 		duration += 44 * time.Second
 	}
 	<-time.After(duration)
+	c.checkFailover(victims, names)
 	return names
 }
 

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
@@ -53,7 +55,7 @@ func TestFaults(t *testing.T) {
 	testkit.Must(t, err)
 	pattern, err := regexp.Compile(os.Getenv("SSI_TEST_FAULT_KINDS"))
 	testkit.Must(t, err)
-	c := startFaultRun(t)
+	c := startFaultRun(t, faultWorkloads+","+servicesWorkload)
 	schedule := faultSchedule{random: rand.New(rand.NewPCG(c.seed, 0)), kinds: c.faultKinds(pattern)}
 	if len(schedule.kinds) == 0 {
 		t.Fatalf("no fault matches %q", pattern)
@@ -72,13 +74,18 @@ func TestFaults(t *testing.T) {
 	c.repair()
 }
 
-func startFaultRun(t *testing.T) *faultRun {
+func startFaultRun(t *testing.T, defaultWorkloads string) *faultRun {
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32())), 10, 64)
 	testkit.Must(t, err)
 	t.Logf("SSI_TEST_SEED=%d", seed)
 	c := &faultRun{seed: seed, boots: map[id.Node]int{}, stopListening: map[id.Node]func(){},
 		incarnations: map[id.Node]id.Incarnation{}}
-	c.reservedDisk = startReserved(t, "512M", func(o *lab.Options) { o.Seed, o.Former = seed, os.Getenv("SSI_TEST_BINARY") })
+	workloads := strings.Split(cmp.Or(os.Getenv("SSI_TEST_WORKLOADS"), defaultWorkloads), ",")
+	options := []func(*lab.Options){func(o *lab.Options) { o.Seed, o.Former = seed, os.Getenv("SSI_TEST_BINARY") }}
+	if slices.Contains(workloads, servicesWorkload) {
+		options = append(options, withServices(t))
+	}
+	c.reservedDisk = startReserved(t, "512M", options...)
 	c.MountShared("rw")
 	c.heldBy(2)
 	c.Script(1, "mkdir /srv/faults")
@@ -94,7 +101,10 @@ func startFaultRun(t *testing.T) *faultRun {
 			testkit.WriteFile(t, fmt.Sprint(logs, "/node", n), c.ConsoleLog(n), 0o644)
 		}
 	})
-	c.recorder = newFaultRecorder(t, strings.Split(cmp.Or(os.Getenv("SSI_TEST_WORKLOADS"), faultWorkloads), ","), trace)
+	c.recorder = newFaultRecorder(t, workloads, trace)
+	if slices.Contains(workloads, servicesWorkload) {
+		c.startServices()
+	}
 	return c
 }
 
@@ -126,7 +136,7 @@ func (c *faultRun) repair() {
 	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
 	for _, n := range harness.FirstNodes(faultNodes) {
 		c.revive(n)
-		c.Try(n, "pkill", "-CONT", "-P", "1", "-xf", "ssi ("+faultDaemons+")")
+		c.signalDaemons(n, faultDaemons, unix.SIGCONT)
 	}
 	var since int
 	c.recorder.with(func() { since = c.recorder.lastID })
@@ -135,6 +145,7 @@ func (c *faultRun) repair() {
 		stalled := c.recorder.stalled(since)
 		if ready && len(stalled) == 0 {
 			c.logf("all workers made progress within %.1f s", time.Since(start).Seconds())
+			c.restoreServices()
 			return
 		}
 		if time.Since(start) > testkit.Patience {
@@ -147,6 +158,7 @@ func (c *faultRun) repair() {
 // revive resumes or starts a node. After each boot it gives the node its disk and the recorder's socket.
 func (c *faultRun) revive(n id.Node) {
 	if state := c.machine(n).State; state == lab.Paused {
+		c.recorder.with(func() { c.recorder.resumed[n] = time.Now() })
 		testkit.Must(c.T, c.Resume(c.Context(), n))
 	} else if state == lab.Off {
 		testkit.Must(c.T, c.StartNode(c.Context(), n))
@@ -208,6 +220,9 @@ func (c *faultRun) logStatus() {
 		c.T.Logf("node %d (%v):\n%s", n, err, out)
 	}
 	for _, n := range harness.FirstNodes(faultNodes) {
-		c.Try(n, "sh", "-c", `for daemon in rexecd node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
+		for _, daemon := range []string{"rexecd", "node", "iod", "cfs"} {
+			c.signalDaemons(n, daemon, unix.SIGABRT)
+			<-time.After(500 * time.Millisecond) // keeps the dumps apart
+		}
 	}
 }

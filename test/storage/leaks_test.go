@@ -20,7 +20,7 @@ func TestLeaks(t *testing.T) {
 	}
 	duration, err := time.ParseDuration(os.Getenv("SSI_TEST_LEAKS"))
 	testkit.Must(t, err)
-	c := startFaultRun(t)
+	c := startFaultRun(t, faultWorkloads)
 	defer c.recorder.summarize()
 	c.repair()
 	c.recorder.takeErrors() // shared memory does not exist at first
