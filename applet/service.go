@@ -265,8 +265,8 @@ remove it with rm. Reusing a name replaces the earlier service. Requires root.`,
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
-			for _, n := range s.Held[name] { // they have the old command
-				systemctl(ctx, env, n, "restart", name)
+			if _, replaced := s.Units[name]; replaced { // what runs is the old command
+				systemctl(ctx, env, 0, "restart", name)
 			}
 			return awaitPlace(ctx, env, name, place)
 		},

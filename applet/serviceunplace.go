@@ -52,7 +52,8 @@ roots, it keeps running as a service of its machine. Requires root.`,
 			}
 			if leader != "" {
 				fmt.Fprintf(env.Stdout, "%s follows %s now.\n", name, leader)
-				held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool { return s.Follows[name] != "" })
+				held, err := awaitService(ctx, env, name,
+					func(s *api.ServiceState) bool { return s.Follows[name] != "" })
 				if err != nil {
 					return err
 				}

@@ -344,7 +344,8 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.homeless, s.differs, s.stopped = homeless, append(differs, s.graph.separated(&next, routes)...), next.Stopped
-	if in := (upkeepInput{own.Stamp, !own.Own && cmp.Or(around.Home, around.Init) == self}); in != s.upkeepInput {
+	groups := !own.Own && cmp.Or(around.Home, around.Init) == self
+	if in := (upkeepInput{own.Stamp, own.Generated, groups}); in != s.upkeepInput {
 		s.upkeepInput = in
 		signal(s.reloaded)
 	}

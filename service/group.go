@@ -176,7 +176,7 @@ func groupArriving(s *api.ServiceState, name string, self id.Node, a Around) boo
 	})
 }
 
-// separated describes the dependencies of placed services that do not work, because their units are on different nodes.
+// separated describes the dependencies of placed services that fail because their units are on different nodes.
 func (g *graph) separated(s *api.ServiceState, r routes) (wrong []string) {
 	r.found = g.found
 	for _, unit := range slices.Sorted(maps.Keys(g.units)) {

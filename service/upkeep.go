@@ -62,8 +62,9 @@ func announceReload() {
 
 // An upkeepInput is what the work of upkeep depends on.
 type upkeepInput struct {
-	stamp  string
-	groups bool // this node maintains the placement files of followers
+	stamp     string
+	generated int64 // 0 from the generator of an older version
+	groups    bool  // this node maintains the placement files of followers
 }
 
 // upkeep prepares this node and updates the groups after each change of the unit files, until ctx ends.
@@ -80,7 +81,6 @@ func (s *Services) upkeep(ctx context.Context) {
 		s.mu.Unlock()
 		g, err := newGraph(own), CreateRuntimeFiles(ctx)
 		if own.Single == nil { // an older version has generated the units
-			announceReload()
 			err = errors.Join(err, Reload(ctx))
 		} else if groups && err == nil {
 			g, err = regroup(ctx, own)
