@@ -56,6 +56,7 @@ type Services struct {
 
 	suspicion chan struct{} // holds one value when monitor should inspect the services
 	reloaded  chan struct{} // holds one value when upkeepInput has changed
+	slots     chan struct{} // see takeSlot
 
 	mu       sync.Mutex
 	serving  bool
@@ -97,7 +98,8 @@ func New(c Config) *Services {
 	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
 		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
 		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{},
-		reloaded: make(chan struct{}, 1), graph: newGraph(found{}), wasActive: map[string][]string{}}
+		reloaded: make(chan struct{}, 1), graph: newGraph(found{}), wasActive: map[string][]string{},
+		slots: make(chan struct{}, jobSlots)}
 }
 
 // Register adds the methods to the server of the local socket.

@@ -24,6 +24,28 @@ const (
 	opAddress = "restore the address of"
 )
 
+// systemd sends every signal to every connection, so the cost of concurrent jobs is quadratic. A job therefore needs
+// one of jobSlots. It gives that up after slotTime, so that slow services do not hold up the others.
+const (
+	jobSlots = 4
+	slotTime = 2 * time.Second
+)
+
+// takeSlot waits for one of jobSlots, or until ctx ends.
+func (s *Services) takeSlot(ctx context.Context) (release func()) {
+	select {
+	case s.slots <- struct{}{}:
+	case <-ctx.Done():
+		return func() {}
+	}
+	timer := time.AfterFunc(slotTime, func() { <-s.slots })
+	return func() {
+		if timer.Stop() {
+			<-s.slots
+		}
+	}
+}
+
 // job is something that is being done to a service.
 type job struct {
 	stops  bool
@@ -54,6 +76,7 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		case busy:
 		case gives:
 			s.begin(ctx, wg, name, opStop, func(ctx context.Context) error {
+				defer s.takeSlot(ctx)()
 				return errors.Join(s.noteActive(ctx, own, leave), stopHere(ctx, name, own, leave))
 			})
 		case s.own.unread(state, name):
@@ -177,6 +200,7 @@ func (s *Services) startHere(ctx context.Context, name string, own found, resume
 	if err := s.takeAddress(ctx, name, opStart, own.Units[name].Address); err != nil {
 		return err
 	}
+	defer s.takeSlot(ctx)()
 	s.mu.Lock() // this also waits until carryOut has written the flags of the whole group
 	stopped := s.stopped
 	s.mu.Unlock()

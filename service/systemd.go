@@ -128,10 +128,15 @@ func wantedNow(ctx context.Context, c *dbus.Conn, units []string, runs map[strin
 func dueUnits(ctx context.Context, c *dbus.Conn, name string, units []string, runs map[string]bool,
 	resume []string) (due []string, _ error) {
 	arrival, err := os.Stat(flag(name))
-	if err != nil {
+	if errors.Is(err, os.ErrNotExist) { // Guard has fenced the service
+		return nil, nil
+	} else if err != nil {
 		return nil, err
 	}
 	for _, unit := range units {
+		if _, loaded := runs[unit]; !loaded && !slices.Contains(resume, unit) { // so nothing wants it
+			continue
+		}
 		all, err := c.GetAllPropertiesContext(ctx, unit)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", unit, err)
