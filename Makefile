@@ -138,7 +138,7 @@ bench-vm: build
 	SSI_BENCH_DHCP=1 go test -count=1 -v -run TestPerfdhcp ./netboot/dhcp
 	SSI_BENCH=1 go test -count=1 -v -run TestSpeed ./netboot/tftp
 	go test -run '^$$' -bench . ./netboot/httpboot
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -p 1 -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestTimeOfMachines|TestListenTimes|TestLVSTimes' ./test/boot ./test/services
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -p 1 -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestRestartTimes|TestMonitorCost|TestTimeOfMachines|TestListenTimes|TestLVSTimes' ./test/boot ./test/services
 
 # Pinned here and not in go.mod: its 200 dependencies are no business of ours.
 # The benchmarks are a module of their own, so their tests run here.

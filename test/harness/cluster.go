@@ -34,7 +34,7 @@ func Start(t *testing.T, n int, change ...func(*lab.Options)) *Cluster {
 	c := &Cluster{l, t}
 	t.Cleanup(func() {
 		c.checkRaces(n)
-		t.Attr("processor", c.cpuTime().String()) // for the report of `make test`
+		t.Attr("processor", c.CPUTime().String()) // for the report of `make test`
 		if t.Failed() {
 			c.logConsoles(n)
 		}
@@ -102,8 +102,8 @@ func (c *Cluster) Context() context.Context {
 	return ctx
 }
 
-// cpuTime returns the CPU time used by all nodes, or 0 if the kernel does not report it.
-func (c *Cluster) cpuTime() time.Duration {
+// CPUTime returns the CPU time used by all nodes, or 0 if the kernel does not report it.
+func (c *Cluster) CPUTime() time.Duration {
 	for _, root := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 		b, err := os.ReadFile(filepath.Join(root, "ssi-lab-"+c.Name, "cpu.stat"))
 		if err != nil {
