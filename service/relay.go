@@ -223,7 +223,7 @@ func (c *client) pass(raw []byte) error {
 			return c.askAll(m, raw, r)
 		}
 		if m != nil {
-			n = r.node(unitOf(m))
+			n = c.known.Load().node(unitOf(m)) // spread may have waited for a move
 		}
 	}
 	if n == 0 {

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
@@ -22,6 +23,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -30,6 +32,9 @@ const (
 	managerInterface = systemdName + ".Manager"
 	managerPath      = godbus.ObjectPath("/org/freedesktop/systemd1")
 )
+
+// joinTime limits the wait for a follower to reach its leader. systemctl waits 25 s for a reply.
+const joinTime = 20 * time.Second
 
 // A planner plans transactions for a Relay. It keeps the graph until the unit files change.
 type planner struct {
@@ -60,6 +65,34 @@ func (p *planner) plan(ctx context.Context, r routes, method, unit string, local
 	return p.graph.plan(r, method, unit, local), nil
 }
 
+// joining reports whether a unit of the last plan is about to move to its leader.
+func (p *planner) joining(r routes, unit string) bool {
+	name := stem(unit)
+	if leader := r.found.Follows[name]; leader != "" {
+		return !slices.Equal(r.Held[name], r.Held[leader]) || slices.Contains(r.Held[name], r.Self) && !isFlagged(name)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// Followers are placed soon after a reload.
+	return !r.found.Own && !r.found.placed(unit) && r.found.single(unit) &&
+		time.Since(time.Unix(0, r.found.Generated)) < joinTime && p.graph != nil &&
+		p.graph.leaders(func(name string) bool { return Installed("", name) })[name] != ""
+}
+
+// planSettled plans a request. A start waits while its unit joins a group, because the move would cancel it. It leaves
+// the current routes in r.
+func (c *client) planSettled(ctx context.Context, r *routes, method, unit string) (transaction, error) {
+	for deadline := time.Now().Add(joinTime); ; *r = c.Routes() {
+		t, err := c.planner.plan(ctx, *r, method, unit, c.meansThisNode(r.found))
+		if err != nil || jobActions()[method]&starts == 0 || !c.planner.joining(*r, unit) {
+			return t, err
+		}
+		if retry.Pause(ctx, firstTry) != nil || time.Since(deadline) > time.Second {
+			return nil, errors.New("it has not reached the node of the service that it follows; see `ssi service`")
+		}
+	}
+}
+
 // spread carries out a call that concerns several nodes. It reports false if the call only needs to be forwarded.
 func (c *client) spread(m *godbus.Message, r routes) (handled bool, _ error) {
 	method, _ := m.Headers[godbus.FieldMember].Value().(string)
@@ -74,7 +107,8 @@ func (c *client) spread(m *godbus.Message, r routes) (handled bool, _ error) {
 			return true, c.reply(m, failures)
 		}
 	case jobActions()[method] != 0 && len(m.Body) == 2 && (m.Body[1] == "replace" || m.Body[1] == "fail"):
-		t, err := c.planner.plan(ctx, r, method, unit, c.meansThisNode(r.found))
+		t, err := c.planSettled(ctx, &r, method, unit)
+		c.known.Store(&r)
 		if err != nil {
 			return true, c.reply(m, []string{err.Error()})
 		}

@@ -107,6 +107,8 @@ func TestServiceGroups(t *testing.T) {
 		for name in db idle lazy; do ssi service move $name 2; done`)
 	waitRunning(c, "2", "db", "part@a", "upheld", "bound")
 	waitRunning(c, "1", "client")
+	c.Expect(nil, "systemctl add-wants -q db.service part@new && systemctl start part@new && grep part@new /srv/log",
+		"^start-part@new-node2\n$")
 	c.Expect(nil, "ssi service why part@a", "follows db")
 	c.ExpectStatus(nil, "ssi service unplace part@a", 1, "^$", "follows db")
 
