@@ -104,6 +104,8 @@ type ProcessTarget struct {
 	PID  id.PID  `json:"pid"` // negative: the process group -PID; 0 and -1 are refused
 	// not 0: only if the process started then (Process.StartTicks), else ESRCH
 	StartTicks uint64 `json:"start_ticks,omitempty"`
+	// act on the surrogate if the process has left the node; release e6d5524d ignores this
+	Surrogate bool `json:"surrogate,omitempty"`
 }
 
 // SignalProcesses sends a signal in the name of the caller.

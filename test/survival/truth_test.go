@@ -22,7 +22,7 @@ func TestOneTruth(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py", "truth.py")
 	const program = "/usr/bin/python3 -Bu /srv/truth.py "
-	for _, name := range []string{"slow_command", "slow_child", "starting", "backlog"} {
+	for _, name := range []string{"slow_command", "slow_child", "unread_output", "starting", "backlog"} {
 		c.Subtest(name, func(c *harness.Cluster) { c.ExpectEqual(name, c.Script(1, program+name), "ok") })
 	}
 	c.Subtest("pidfd without rexecd", func(c *harness.Cluster) {
@@ -33,6 +33,13 @@ func TestOneTruth(t *testing.T) {
 		c.WaitJob(1, "parent")
 		c.WaitProcesses(1, "sleep 9011", 0)
 	})
+}
+
+// TestStartWithHungRexecd checks that commands wait for the rexecd of their callers' node, and then run once.
+func TestStartWithHungRexecd(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py", "truth.py")
+	c.ExpectEqual("the callers", c.Script(1, "/usr/bin/python3 -Bu /srv/truth.py long_wait"), "ok")
 }
 
 // TestLocalGroupInOutage checks that job control does not wait for other nodes.

@@ -15,8 +15,8 @@ assert ctypes.CDLL(None).ptrace(0x4206, os.getppid(), None, 0x40) == 0  # PTRACE
 print(flush=True), os.wait(), time.sleep(2), os.mkdir(f"/srv/ended.{os.getppid()}")"""
 
 
-def start(script, *prefix):
-    child = sp.Popen([*prefix, sys.executable, "-Suc", script], stdout=sp.PIPE)
+def start(script, *prefix, stdin=None):
+    child = sp.Popen([*prefix, sys.executable, "-Suc", script], stdin=stdin, stdout=sp.PIPE)
     child.stdout.readline()
     return child
 
@@ -33,6 +33,20 @@ def slow_child():
     migrate(2)
     signal.pidfd_send_signal(pidfd, signal.SIGKILL)
     assert child.wait() == -9 and os.path.exists(f"/srv/ended.{child.pid}")
+
+
+def unread_output():
+    """The child has exited on node 3, but its surrogate is still writing to a full pipe."""
+    child = start("import os; print(), input(), os.write(1, bytes(100000))", "onnode", "3", stdin=sp.PIPE)
+    pidfd = os.pidfd_open(child.pid)
+    holder = sp.Popen(["sleep", "999"], stdin=child.stdout, stdout=sp.DEVNULL, stderr=sp.DEVNULL)
+    child.stdout.close(), child.stdin.write(b"\n"), child.stdin.close()
+    until(lambda: sp.call(["onnode", "3", "test", "-e", f"/proc/.local/{child.pid}"]) == 1)
+    migrate(2)
+    signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+    assert child.wait(20) == -9
+    until(lambda: sp.call(["onnode", "1", "test", "-e", f"/proc/.local/{child.pid}"]) == 1)
+    holder.kill()
 
 
 def kill_on_request():
@@ -61,6 +75,14 @@ def starting():
     killed.kill(), killed.wait()
     os.kill(daemon, signal.SIGCONT)
     assert patient.wait() == 0 and not os.path.exists("/srv/killed")
+
+
+def long_wait():
+    """Callers wait until PID 1 has replaced a hung rexecd."""
+    os.kill(find("rexecd"), signal.SIGSTOP)
+    callers = [sp.Popen(["onnode", "2", "mkdir", "-v", f"/srv/late{i}"], stdout=sp.PIPE) for i in range(20)]
+    results = [(caller.wait(), caller.stdout.read().count(b"late")) for caller in callers]
+    assert results == [(0, 1)] * len(callers), results
 
 
 def backlog():

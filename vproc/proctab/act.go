@@ -29,7 +29,8 @@ type action func(id.PID) sys.Call
 func (r *Reader) act(who sys.Identity, targets []api.ProcessTarget, call action) ([]outcome, error) {
 	out := make([]outcome, len(targets))
 	for i, t := range targets {
-		if out[i].moved = r.lives(t.PID); out[i].moved != 0 {
+		if n := r.lives(t.PID); n != 0 && !t.Surrogate {
+			out[i].moved = n
 			continue
 		}
 		var err error
@@ -56,7 +57,7 @@ func (r *Reader) one(who sys.Identity, t api.ProcessTarget, call action) (e sysc
 		if pids, err = r.group(who.EUID, -t.PID); err != nil {
 			return sys.Errno(err), nil
 		}
-	case r.hidden(t.PID):
+	case r.hidden(t.PID) && (!t.Surrogate || r.lives(t.PID) == 0):
 		return unix.ESRCH, nil
 	}
 	e = unix.ESRCH

@@ -132,7 +132,7 @@ func identity(op string, c, limited *Caller) (sys.Identity, error) {
 func targetMessages(ts []api.ProcessTarget) []*Target {
 	out := make([]*Target, len(ts))
 	for i, t := range ts {
-		out[i] = &Target{Pid: int32(t.PID), StartTicks: t.StartTicks}
+		out[i] = &Target{Pid: int32(t.PID), StartTicks: t.StartTicks, Surrogate: t.Surrogate}
 	}
 	return out
 }
@@ -140,7 +140,7 @@ func targetMessages(ts []api.ProcessTarget) []*Target {
 func targets(ms []*Target) []api.ProcessTarget {
 	out := make([]api.ProcessTarget, len(ms))
 	for i, m := range ms {
-		out[i] = api.ProcessTarget{PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks()}
+		out[i] = api.ProcessTarget{PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks(), Surrogate: m.GetSurrogate()}
 	}
 	return out
 }

@@ -787,6 +787,7 @@ type Target struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                                 // negative: a process group
 	StartTicks    uint64                 `protobuf:"varint,2,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // 0: any
+	Surrogate     bool                   `protobuf:"varint,3,opt,name=surrogate,proto3" json:"surrogate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -833,6 +834,13 @@ func (x *Target) GetStartTicks() uint64 {
 		return x.StartTicks
 	}
 	return 0
+}
+
+func (x *Target) GetSurrogate() bool {
+	if x != nil {
+		return x.Surrogate
+	}
+	return false
 }
 
 type SignalRequest struct {
@@ -1206,11 +1214,12 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x12\n" +
-	"\x04caps\x18\x04 \x01(\x04R\x04caps\";\n" +
+	"\x04caps\x18\x04 \x01(\x04R\x04caps\"Y\n" +
 	"\x06Target\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x1f\n" +
 	"\vstart_ticks\x18\x02 \x01(\x04R\n" +
-	"startTicks\"\xac\x01\n" +
+	"startTicks\x12\x1c\n" +
+	"\tsurrogate\x18\x03 \x01(\bR\tsurrogate\"\xac\x01\n" +
 	"\rSignalRequest\x12)\n" +
 	"\x06caller\x18\x01 \x01(\v2\x11.ssi.vproc.CallerR\x06caller\x12+\n" +
 	"\atargets\x18\x02 \x03(\v2\x11.ssi.vproc.TargetR\atargets\x12\x16\n" +

@@ -45,9 +45,10 @@ const maxCmdline = 1024
 // shrinkAttempts is how often rexecd must close the connection before that counts as a refusal, and not as a crash.
 const shrinkAttempts = 3
 
-// shrink asks rexecd to host a caller, and waits if rexecd is restarting. It returns the connection to the hosted
+// shrink asks rexecd to host a caller, and waits for it until ctx ends. It returns the connection to the hosted
 // caller, or nil if the caller stays as it is. After an error, the request must not be sent.
-func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request, unlocked bool) (net.Conn, error) {
+func (s *Server) shrink(ctx context.Context, peer *api.Peer, in *api.ExecRequest, req *protocol.Request,
+	unlocked bool) (net.Conn, error) {
 	if in.Small == nil || req.Spec.Place.PID == 0 || surrogate.Is(int(peer.PID)) {
 		return nil, nil
 	}
@@ -62,8 +63,10 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 		return nil, err
 	}
 	for range shrinkAttempts {
-		if conn := s.requestShrink(text); conn != nil {
+		if conn := s.requestShrink(ctx, text); conn != nil {
 			return conn, nil
+		} else if ctx.Err() != nil {
+			return nil, errno.New(errno.Timeout, "", s.c.Node, "rexecd does not answer")
 		}
 		// A caller that has become a surrogate repeats its request.
 		if program := proc.Program(int(peer.PID)); program == "" || program == surrogate.Name || s.closing() {
@@ -74,16 +77,17 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 }
 
 // requestShrink sends an encoded shrinkRequest. It returns nil unless rexecd accepts it.
-func (s *Server) requestShrink(text []byte) net.Conn {
+func (s *Server) requestShrink(ctx context.Context, text []byte) net.Conn {
 	conn, err := s.daemon.dial(protocol.ConnShrink, 0)
 	if err != nil {
 		return nil
 	}
 	defer context.AfterFunc(s.ctx, func() { _ = conn.Close() })()
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	if _, err = conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)); err == nil {
 		_, err = conn.Read(make([]byte, 1))
 	}
-	if err != nil {
+	if !stop() || err != nil {
 		_ = conn.Close()
 		return nil
 	}
@@ -113,19 +117,15 @@ func (ch *callerHost) shrink(conn net.Conn) {
 
 func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal, err error) {
 	pid := int(o.Caller.PID)
+	if err := o.checkWaiting(node); err != nil { // seizing the caller would make its next request fail
+		return nil, err
+	}
 	p, err := image.Seize(ch.ctx, pid, nil)
 	if err != nil {
 		return nil, err
 	}
-	waits := sys.Control(node.(*net.UnixConn), func(fd int) error {
-		if sys.Events(fd, unix.POLLRDHUP) != 0 ||
-			protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
-			return errors.New("the caller is no longer waiting for a reply")
-		}
-		return nil
-	})
 	var program string
-	if err = cmp.Or(waits, o.unchanged()); err == nil {
+	if err = cmp.Or(o.checkWaiting(node), o.unchanged()); err == nil {
 		if err := image.LeaveUndo(p); err != nil {
 			ch.log.Warn("a command does not inherit SEM_UNDO adjustments", "op", "rexec", "pid", pid, "err", err)
 		}
@@ -150,6 +150,17 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 	}
 	_ = p.Detach() // fails only if the process was killed
 	return j, nil
+}
+
+// checkWaiting fails if the node daemon has abandoned the request, or the caller has exited.
+func (o *shrinkRequest) checkWaiting(node net.Conn) error {
+	return sys.Control(node.(*net.UnixConn), func(fd int) error {
+		if sys.Events(fd, unix.POLLRDHUP) != 0 ||
+			protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
+			return errors.New("the caller is no longer waiting for a reply")
+		}
+		return nil
+	})
 }
 
 // unchanged fails if the process has changed its user or user namespace since its request. Root is about to write in

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/rexec/lifecycle"
+	"ssi/vproc/rexec/protocol"
 )
 
 // A parent takes the death of an intermediate surrogate for that of its child, so SIGKILL must reach the child even if
@@ -68,19 +69,24 @@ func (it *intermediateTable) recoverKills() {
 // kill kills the process and waits until it has ended, unless this node is killing its guests. It returns false if
 // rexecd stops first.
 func (s *signalForwarder) kill() bool {
-	delivered := false
+	delivered, began := false, time.Now()
 	for range retry.Until(s.env.ctx, time.Millisecond, killPoll) {
 		if s.env.killingGuests() {
 			return !s.env.closing()
 		}
 		ctx, cancel := context.WithTimeout(s.env.ctx, controlTimeout)
-		node, _, err := s.send(ctx, unix.SIGKILL)
+		node, _, err := s.send(ctx, unix.SIGKILL, false)
+		missing := !delivered && errors.Is(err, unix.ESRCH) && node != id.PID(s.pid).Home()
+		if missing && time.Since(began) > protocol.GraceTimeout {
+			// It may have exited, while its surrogate waits for a reader of its output.
+			_, _, _ = s.send(ctx, unix.SIGKILL, true) // the next round shows the result
+		}
 		if cancel(); errors.Is(err, unix.EPERM) {
 			s.env.log.Warn("a parent may not kill its child, but sees it as killed", "op", "rexec", "pid", s.pid)
 			return true
 		}
 		delivered = delivered || err == nil
-		if !delivered && errors.Is(err, unix.ESRCH) && node != id.PID(s.pid).Home() {
+		if missing {
 			continue // the process may be migrating
 		}
 		if node != 0 && s.env.askNode(node, func() lifecycle.Answer {

@@ -114,7 +114,8 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 			return
 		}
 		var again bool
-		if _, again, err = s.send(ctx, sig); err == nil || errors.Is(err, unix.ESRCH) && poll.Closed(p.Done()) {
+		_, again, err = s.send(ctx, sig, false)
+		if err == nil || errors.Is(err, unix.ESRCH) && poll.Closed(p.Done()) {
 			return
 		} else if !again {
 			break
@@ -124,15 +125,18 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 		"op", "rexec", "pid", s.pid, "signal", sig, "err", err)
 }
 
-// send makes one request, and returns the process's node, if known, and whether a retry is safe.
-func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (node id.Node, again bool, err error) {
+// send makes one request, and returns the process's node, if known, and whether a retry is safe. If atHome is
+// set, the signal goes to the surrogate on the home node.
+func (s *signalForwarder) send(ctx context.Context, sig unix.Signal, atHome bool) (node id.Node, again bool,
+	err error) {
 	var c *api.Client
 	if err := sys.As(s.user, func() (err error) { c, err = api.Dial(ctx); return err }); err != nil {
 		return 0, true, err
 	}
 	defer func() { _ = c.Close() }()
+	target := api.ProcessTarget{PID: id.PID(s.pid), Surrogate: atHome}
 	var got api.ProcessResults
-	if err := c.Call(ctx, api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{{PID: id.PID(s.pid)}},
+	if err := c.Call(ctx, api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{target},
 		Signal: int(sig), Timeout: int(signalTimeout.Milliseconds())}, &got); err != nil {
 		return 0, false, err
 	}

@@ -35,7 +35,7 @@ type relay struct {
 	retried   bool       // the command may have started already
 
 	locks      *lockWatch   // nil if the caller has no locks
-	beforeSend func() error // if not nil, it must succeed before the request is sent
+	beforeSend func() error // if not nil, it must succeed before the request is sent; its result is constant
 
 	forwarder bool        // the caller is an output forwarder
 	peer      int         // its PID
@@ -166,9 +166,11 @@ func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 		return r.send(opening)
 	}
 	for r.remote = r.s.pool.take(r.node); r.remote != nil; r.remote = r.s.pool.take(r.node) {
-		if r.send(opening) == nil {
+		if err = r.send(opening); err == nil {
 			r.expectAnswer()
 			return nil
+		} else if r.beforeSend != nil && r.beforeSend() != nil {
+			return err
 		} // otherwise the stream broke while idle
 	}
 	if r.remote, err = r.s.c.Peers.OpenBulk(ctx, r.node, Streams, nil); err != nil {

@@ -39,7 +39,7 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	var hosted net.Conn
 	r.beforeSend = sync.OnceValue(func() (err error) {
 		if r.resumable {
-			hosted, err = s.shrink(&call.Peer, in, req, r.locks == nil || r.locks.ended)
+			hosted, err = s.shrink(ctx, &call.Peer, in, req, r.locks == nil || r.locks.ended)
 		}
 		return err
 	})
