@@ -57,6 +57,7 @@ type Services struct {
 	suspicion chan struct{} // holds one value when monitor should inspect the services
 	reloaded  chan struct{} // holds one value when upkeepInput has changed
 	slots     chan struct{} // see takeSlot
+	preparing chan struct{} // holds one value while Prepare runs
 
 	mu       sync.Mutex
 	serving  bool
@@ -99,7 +100,7 @@ func New(c Config) *Services {
 		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
 		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{},
 		reloaded: make(chan struct{}, 1), graph: newGraph(found{}), wasActive: map[string][]string{},
-		slots: make(chan struct{}, jobSlots)}
+		slots: make(chan struct{}, jobSlots), preparing: make(chan struct{}, 1)}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -292,6 +293,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	root := rootIn(view)
 	root.Outside = root.Outside || s.Shared
 	var differs []string
+	disputed := s.files.disputes
 	if own.Own {
 		declare(&next, self, own.Units, s.files.units)
 		differs = disputes(&next, own.Units, func(name string) bool { return Installed("", name) })
@@ -322,9 +324,11 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	}
 	s.tellStarts(&next)
 	if !same(state, next) {
-		if err := s.store(ctx, next, revision); errno.Is(err, errno.Exists) {
-			return nil // another node was first: there is a new revision to look at
-		} else if err != nil {
+		if err := s.store(ctx, next, revision); err != nil {
+			s.files.disputes = min(s.files.disputes, disputed) // no other node has seen this one
+			if errno.Is(err, errno.Exists) {
+				return nil // another node was first: there is a new revision to look at
+			}
 			return err
 		}
 	}
@@ -364,68 +368,6 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 func (f found) unread(state *api.ServiceState, name string) bool {
 	u, ok := state.Units[name]
 	return ok && name != api.ServiceOthers && !fits(f.Units[name], u)
-}
-
-// compare writes into the state what this node found in its unit files, if that is news, or has systemd read them
-// again.
-func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Time, next *api.ServiceState, own found,
-	root api.RootInfo) {
-	f := &s.files
-	if _, placed := next.Units[api.ServiceOthers]; root.Node != 0 && placed != root.Outside {
-		next.Stamp = "" // the same files are on another disk
-	}
-	fresh := next.Stamp == "" || f.read != "" && f.read != own.Stamp
-	f.read = own.Stamp
-	if next.Stamp == own.Stamp {
-		f.other, f.disputes = "", 0
-		return
-	}
-	if f.other != next.Stamp {
-		f.other, f.since, f.asked = next.Stamp, now, false
-	}
-	if !fresh && now.Sub(f.since) >= settleTime {
-		if !f.asked {
-			f.asked, f.since = true, now
-			wg.Go(func() {
-				if err := s.reload(ctx); err != nil && ctx.Err() == nil {
-					s.Log.Warn("systemd did not reload its unit files", "op", "service", "err", err)
-				}
-				signal(s.wake)
-			})
-			return
-		}
-		f.disputes++
-		fresh = f.disputes <= maxDisputes
-	}
-	if !fresh {
-		return
-	}
-	if err := s.Prepare(ctx); err != nil && ctx.Err() == nil {
-		s.Log.Warn("log directories of services may be missing on other nodes", "op", "service", "err", err)
-	}
-	units := maps.Clone(own.Units)
-	if root.Outside {
-		units[api.ServiceOthers] = api.ServiceUnit{Place: PlaceInit}
-	}
-	home := next.Held[api.ServiceOthers]
-	if !root.Outside && slices.Contains(next.Nodes, root.Node) {
-		home = []id.Node{root.Node}
-	}
-	for name := range units { // what had no place until now may run there
-		if _, known := next.Units[name]; !known && name != api.ServiceOthers {
-			for _, n := range home {
-				hold(next, name, n, true)
-			}
-		}
-	}
-	next.Stamp, next.Units = own.Stamp, units
-	for _, others := range next.Own {
-		for name, u := range others {
-			if _, known := units[name]; !known {
-				units[name] = u
-			}
-		}
-	}
 }
 
 // tellRoutes tells Relay where services run, if that is news.

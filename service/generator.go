@@ -174,8 +174,11 @@ func read(root string, far bool) (found, error) {
 				return nil
 			}
 			text, err := whole.Read(file, maxFile)
-			if err != nil { // a link to nowhere, or to /dev/null
-				return nil //nolint:nilerr // systemd says it
+			if errors.Is(err, fs.ErrNotExist) { // a link to nowhere, which systemd reports
+				return nil
+			} else if err != nil { // a node that can read the file must get another stamp
+				fmt.Fprintln(stamp, "unreadable")
+				f.Wrong = append(f.Wrong, err.Error())
 			}
 			if bytes.Contains(text, []byte("["+section+"]")) {
 				options[owner] = append(options[owner], file)

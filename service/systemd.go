@@ -50,9 +50,14 @@ func dial(ctx context.Context) (*godbus.Conn, error) {
 	return c, nil
 }
 
-// Reload has systemd read all unit files.
+// Reload has systemd read all unit files. It fails if the generator does, which systemd itself only logs.
 func Reload(ctx context.Context) error {
-	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error { return c.ReloadContext(ctx) })
+	before, _ := loadFound()
+	err := systemd(ctx, func(ctx context.Context, c *dbus.Conn) error { return c.ReloadContext(ctx) })
+	if after, _ := loadFound(); err == nil && before.Generated != 0 && after.Generated == before.Generated {
+		return errors.New("the generator that reads placements has failed; see `journalctl -b`")
+	}
+	return err
 }
 
 // Stamp stands for the unit files as systemd of this node has read them; "" if no other node has them.
