@@ -74,6 +74,7 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		case busy && !j.stops && (gives || addressOf(name) != address):
 			j.cancel() // it need not get ready any more
 		case busy:
+		case s.left[name]: // the next look gives it up, and then another node may start it
 		case gives:
 			s.begin(ctx, wg, name, opStop, func(ctx context.Context) error {
 				defer s.takeSlot(ctx)()
