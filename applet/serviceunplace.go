@@ -36,9 +36,6 @@ roots, it keeps running as a service of its machine. Requires root.`,
 			if err != nil {
 				return notThere(cmd, err)
 			}
-			if leader != "" && leader == s.Follows[name] {
-				return errno.New(errno.Invalid, "", 0, "%s has no placement of its own; it follows %s", name, leader)
-			}
 			if err := service.Reload(ctx); err != nil {
 				return err
 			}

@@ -80,8 +80,10 @@ type Services struct {
 	stopped     map[string]time.Time // api.ServiceState.Stopped; it is not modified
 
 	// Of look alone.
-	files  files
-	routes []byte // what Relay was told
+	files    files
+	routes   []byte               // what Relay was told
+	waiting  map[string]time.Time // since when each service has waited for its predecessors
+	unqueued map[string]bool      // the services for which cancelStarts has run
 }
 
 // files is what a node remembers of the files of units.
@@ -100,7 +102,7 @@ func New(c Config) *Services {
 		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
 		rewritten: make(chan struct{}), suspicion: make(chan struct{}, 1), health: map[string]*health{},
 		reloaded: make(chan struct{}, 1), graph: newGraph(found{}), wasActive: map[string][]string{},
-		slots: make(chan struct{}, jobSlots), preparing: make(chan struct{}, 1)}
+		slots: make(chan struct{}, jobSlots), preparing: make(chan struct{}, 1), unqueued: map[string]bool{}}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -216,9 +218,8 @@ func (s *Services) Run(ctx context.Context) {
 				if info, err := os.Stat(foundFile); err == nil {
 					now = info.ModTime()
 				}
-				if idle = now.Equal(generated) && s.files.other == "" && err == nil && !s.ended(); !idle {
-					generated = now
-				}
+				idle = now.Equal(generated) && s.files.other == "" && len(s.waiting) == 0 && err == nil && !s.ended()
+				generated = now
 				continue
 			}
 			idle = false
@@ -283,6 +284,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	left := slices.Collect(maps.Keys(s.left))
 	s.mu.Unlock()
 	if !serving {
+		s.waiting = nil
 		return nil
 	}
 	next := clone(state)
@@ -299,8 +301,8 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 		differs = disputes(&next, own.Units, func(name string) bool { return Installed("", name) })
 	} else {
 		s.compare(ctx, wg, time.Now(), &next, own, root)
-		if next.Stamp == own.Stamp && own.Follows != nil {
-			next.Follows = own.Follows
+		if next.Stamp == own.Stamp && own.Groups != nil {
+			next.Follows = own.Groups
 		}
 	}
 	s.handOver(&next, left)
@@ -319,10 +321,8 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	if !own.Own { // else its files stay as they are, and others run the service
 		leave = slices.DeleteFunc(leave, unread)
 	}
-	for _, name := range take {
-		hold(&next, name, self, true)
-	}
 	s.tellStarts(&next)
+	s.takeInOrder(&next, own, take, around, members)
 	if !same(state, next) {
 		if err := s.store(ctx, next, revision); err != nil {
 			s.files.disputes = min(s.files.disputes, disputed) // no other node has seen this one
@@ -351,7 +351,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	defer s.mu.Unlock()
 	s.homeless, s.differs, s.stopped = homeless, append(differs, s.graph.separated(&next, routes)...), next.Stopped
 	groups := !own.Own && cmp.Or(around.Home, around.Init) == self
-	if in := (upkeepInput{own.Stamp, own.Generated, groups}); in != s.upkeepInput {
+	if in := (upkeepInput{own.Stamp, own.Generated, groups, stoppedEverywhere(&next)}); in != s.upkeepInput {
 		s.upkeepInput = in
 		signal(s.reloaded)
 	}

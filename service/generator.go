@@ -63,6 +63,9 @@ type found struct {
 	Single    []string          `json:"single"`    // units that by default run on one node of a shared root
 	Linked    []string          `json:"linked"`    // units that may have dependencies; see mayLink
 	Follows   map[string]string `json:"follows"`   // the leader of each follower
+
+	Groups map[string]string   `json:"groups"` // Follows, and the placed services that must share a node
+	After  map[string][]string `json:"after"`  // the placed services that each one is ordered after
 }
 
 func loadFound() (f found, err error) {
@@ -83,9 +86,10 @@ func Generate(root, to string, far, own bool) error {
 		return err
 	}
 	f.Own, f.Generated = own, time.Now().UnixNano()
+	f.relate(root)
 	for name, u := range f.Units {
 		err = errors.Join(err, generateMonitorUnits(to, name, f.Checks[name]))
-		if u.Place == PlaceEvery { // also on a node that has lost the others
+		if u.Place == PlaceEvery && !markedStopped(root, name) { // also on a node that has lost the others
 			if strings.Contains(name, "@") { // in the place of the condition of its template
 				for _, kind := range kinds() {
 					err = errors.Join(err, writeDropIn(to, name+kind, ""))
@@ -95,7 +99,7 @@ func Generate(root, to string, far, own bool) error {
 		}
 		for _, kind := range kinds() {
 			text := ""
-			if u.Data != "" && kind == ".service" {
+			if u.Data != "" && u.Place != PlaceEvery && kind == ".service" {
 				text = fmt.Sprintf("RequiresMountsFor=%[1]s\nAssertPathIsMountPoint=%[1]s\n", u.Data)
 			}
 			err = errors.Join(err, condition(to, name+kind, flag(name), text))
@@ -262,6 +266,9 @@ func (f found) placed(unit string) bool {
 	_, placed := f.Units[stem(unit)]
 	return placed && slices.Contains(kinds(), path.Ext(unit))
 }
+
+// onEveryNode reports whether a unit belongs to a service with the placement PlaceEvery.
+func (f found) onEveryNode(unit string) bool { return f.Units[stem(unit)].Place == PlaceEvery }
 
 // single reports whether a unit or its template is in f.Single.
 func (f found) single(unit string) bool {

@@ -14,6 +14,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 
 	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/whole"
 )
@@ -108,7 +109,7 @@ func Unplace(ctx context.Context, name string) (unplaced []string, leader string
 	if err != nil {
 		return nil, "", err
 	}
-	group := append([]string{name}, followers(f.Follows, name)...)
+	group, followed := append([]string{name}, followers(f.Follows, name)...), f.Follows[name]
 	for _, member := range group {
 		delete(f.Units, member)
 		delete(f.Follows, member)
@@ -122,6 +123,10 @@ func Unplace(ctx context.Context, name string) (unplaced []string, leader string
 		if err != nil {
 			return nil, "", err
 		}
+	}
+	if followed != "" && leaders[name] == followed {
+		return nil, "", errno.New(errno.Invalid, "", 0,
+			"%s has no placement of its own; it follows %s", name, followed)
 	}
 	for _, member := range group {
 		if leaders[member] == "" {

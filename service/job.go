@@ -21,6 +21,7 @@ const (
 	opStart   = "start"
 	opStop    = "stop"
 	opRestart = "restart"
+	opCancel  = "cancel the start of"
 	opAddress = "restore the address of"
 )
 
@@ -48,7 +49,7 @@ func (s *Services) takeSlot(ctx context.Context) (release func()) {
 
 // job is something that is being done to a service.
 type job struct {
-	stops  bool
+	op     string
 	cancel context.CancelFunc
 	done   <-chan struct{}
 }
@@ -71,7 +72,7 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		leader, leaderBusy := s.jobs[state.Follows[name]]
 		own, address := s.own, s.own.Units[name].Address
 		switch gives := slices.Contains(leave, name); {
-		case busy && !j.stops && (gives || addressOf(name) != address):
+		case busy && j.op != opStop && j.op != opCancel && (gives || addressOf(name) != address):
 			j.cancel() // it need not get ready any more
 		case busy:
 		case s.left[name]: // the next look gives it up, and then another node may start it
@@ -86,6 +87,11 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		case !slices.Contains(here, name) && hasStopped(state, name) &&
 			slices.ContainsFunc(Group(state, name), func(member string) bool { return s.jobs[member].done != nil }):
 			// with its flag, the start of another member could pull it in
+		case !slices.Contains(here, name) && hasStopped(state, name) && !s.unqueued[name]:
+			s.unqueued[name] = true
+			s.begin(ctx, wg, name, opCancel, func(ctx context.Context) error {
+				return cancelStarts(ctx, own.units(name), state.Stopped)
+			})
 		case !slices.Contains(here, name) || addressOf(name) != address:
 			if err := errors.Join(extend(s.Cluster.ServingUntil()), dropAddress(addressOf(name)),
 				os.WriteFile(flag(name), []byte(address), 0o644)); err != nil {
@@ -164,7 +170,7 @@ func (s *Services) repair(ctx context.Context, wg *sync.WaitGroup, name, address
 func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name, what string, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stops := what == opStop
-	s.jobs[name] = job{stops: stops, cancel: cancel, done: ctx.Done()}
+	s.jobs[name] = job{op: what, cancel: cancel, done: ctx.Done()}
 	s.jobChanges++
 	if s.Log.Info("service job", "op", what, "service", name); what == opRestart {
 		what = opStart // a failed start stays visible until it is repaired

@@ -125,7 +125,7 @@ func (s *Services) inspectUnit(ctx context.Context, c *dbus.Conn, name string, c
 		signal(s.suspicion)
 		return nil
 	}
-	if s.own.Follows[name] != "" { // a broken client must not make the service that it uses move
+	if !s.own.Own && s.own.Groups[name] != "" { // a broken client must not make the service that it uses move
 		u.enabled = u.part
 	}
 	before := h.confirmed

@@ -138,6 +138,7 @@ func forget(s *api.ServiceState, n id.Node) {
 	maps.DeleteFunc(s.Moved, func(_ string, to id.Node) bool { return to == n })
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(o id.Node) bool { return o == n })
 	delete(s.Own, n)
+	delete(s.Lives, n)
 	for name := range s.Held {
 		hold(s, name, n, false)
 	}

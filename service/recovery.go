@@ -47,7 +47,7 @@ func recordFailure(s *api.ServiceState, name string, self id.Node, f failure, a 
 	record := api.ServiceFailure{Service: name, Node: self, Count: count, Last: now.UTC(),
 		Cause: fmt.Sprintf("%.200s", f.cause)}
 	leader := leaderOf(s, name)
-	if place, _ := ParsePlace(s.Units[name].Place); place.Kind == PlaceAny && f.movable &&
+	if place, _ := ParsePlace(s.Units[leader].Place); place.Kind == PlaceAny && f.movable &&
 		(f.fatal || count >= failoverCount) && slices.Contains(s.Held[name], self) &&
 		slices.Contains(Wanted(s, leader, a), self) {
 		if record.MovedTo = failoverTarget(s, name, a, now); record.MovedTo != 0 {

@@ -65,10 +65,14 @@ func (p *planner) plan(ctx context.Context, r routes, method, unit string, local
 	return p.graph.plan(r, method, unit, local), nil
 }
 
-// joining reports whether a unit of the last plan is about to move to its leader.
+// joining reports whether a unit of the last plan is about to move to its leader, or waits for a predecessor.
 func (p *planner) joining(r routes, unit string) bool {
 	name := stem(unit)
-	if leader := r.found.Follows[name]; leader != "" {
+	if held, known := r.Held[name]; known && len(held) == 0 && !r.found.onEveryNode(unit) &&
+		len(r.found.predecessors(&api.ServiceState{Follows: r.found.Groups}, name)) > 0 {
+		return true
+	}
+	if leader := r.found.Groups[name]; leader != "" && !r.found.Own {
 		return !slices.Equal(r.Held[name], r.Held[leader]) || slices.Contains(r.Held[name], r.Self) && !isFlagged(name)
 	}
 	p.mu.Lock()
@@ -88,7 +92,7 @@ func (c *client) planSettled(ctx context.Context, r *routes, method, unit string
 			return t, err
 		}
 		if retry.Pause(ctx, firstTry) != nil || time.Since(deadline) > time.Second {
-			return nil, errors.New("it has not reached the node of the service that it follows; see `ssi service`")
+			return nil, errors.New("it waits for its node or for a service that it depends on; see `ssi service`")
 		}
 	}
 }
@@ -106,6 +110,8 @@ func (c *client) spread(m *godbus.Message, r routes) (handled bool, _ error) {
 			failures, _ := c.callAll(ctx, r, nodes, method, m.Body...)
 			return true, c.reply(m, failures)
 		}
+	case method == "StopUnit" && shuttingDown(ctx): // a stop script must not affect the nodes that stay
+		c.known.Store(new(routes))
 	case jobActions()[method] != 0 && len(m.Body) == 2 && (m.Body[1] == "replace" || m.Body[1] == "fail"):
 		t, err := c.planSettled(ctx, &r, method, unit)
 		c.known.Store(&r)
@@ -113,8 +119,9 @@ func (c *client) spread(m *godbus.Message, r routes) (handled bool, _ error) {
 			return true, c.reply(m, []string{err.Error()})
 		}
 		if p := t.request(r.found); len(p.Stop)+len(p.Start) > 0 {
-			// forgetStops makes up for a start that is not recorded.
-			if err := reportRequest(ctx, p); err != nil && len(p.Stop) > 0 {
+			// forgetStops makes up for a start that is not recorded. What runs without a quorum can stop without one.
+			needed := slices.ContainsFunc(p.Stop, func(unit string) bool { return !r.found.onEveryNode(unit) })
+			if err := reportRequest(ctx, p); err != nil && needed {
 				return true, c.reply(m, []string{"cannot record the stop in the cluster: " + err.Error()})
 			}
 		}
@@ -123,6 +130,16 @@ func (c *client) spread(m *godbus.Message, r routes) (handled bool, _ error) {
 		}
 	}
 	return false, nil
+}
+
+// shuttingDown reports whether this node's systemd is known to be shutting down.
+func shuttingDown(ctx context.Context) (yes bool) {
+	_ = systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
+		state, err := c.SystemStateContext(ctx)
+		yes = err == nil && state.Value.Value() == "stopping"
+		return err
+	})
+	return yes
 }
 
 // beginJob answers a call with a job of the relay, which continues if the client disconnects.

@@ -28,6 +28,16 @@ func able(nodes []id.Node, members *member.View) []id.Node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n id.Node) bool { return members.Get(n).State != member.Up })
 }
 
+// booting returns the members that are coming up, or are UP but not among the nodes that run services.
+func booting(nodes []id.Node, members *member.View) (list []id.Node) {
+	for _, m := range members.Nodes {
+		if m.State == member.ComingUp || m.State == member.Up && !slices.Contains(nodes, m.Node) {
+			list = append(list, m.Node)
+		}
+	}
+	return list
+}
+
 // load reads the state, and when it was written.
 func load(view registry.View) (s api.ServiceState, revision uint64, err error) {
 	e, err := view.Get(api.KeyServices)
@@ -84,6 +94,9 @@ func clone(s api.ServiceState) api.ServiceState {
 	if s.Stopped = maps.Clone(s.Stopped); s.Stopped == nil {
 		s.Stopped = map[string]time.Time{}
 	}
+	if s.Lives = maps.Clone(s.Lives); s.Lives == nil {
+		s.Lives = map[id.Node]id.Incarnation{}
+	}
 	if s.Units == nil {
 		s.Units = map[string]api.ServiceUnit{}
 	}
@@ -107,5 +120,5 @@ func same(a, b api.ServiceState) bool {
 		maps.Equal(a.Moved, b.Moved) && maps.EqualFunc(a.Held, b.Held, slices.Equal) &&
 		maps.EqualFunc(a.Own, b.Own, maps.Equal) && maps.EqualFunc(a.Started, b.Started, maps.Equal) &&
 		slices.Equal(a.Failures, b.Failures) && maps.Equal(a.Follows, b.Follows) && maps.Equal(a.Stopped, b.Stopped) &&
-		slices.Equal(a.Resume, b.Resume)
+		slices.Equal(a.Resume, b.Resume) && maps.Equal(a.Lives, b.Lives)
 }

@@ -141,7 +141,7 @@ func (t transaction) exceeds(n id.Node) bool {
 func (t transaction) request(f found) (p api.ServiceRequestParams) {
 	for _, s := range t {
 		switch {
-		case !f.placed(s.unit) || f.Units[stem(s.unit)].Place == PlaceEvery:
+		case !f.placed(s.unit) || s.partial && f.onEveryNode(s.unit):
 		case s.action == stops && !s.partial:
 			p.Stop = append(p.Stop, s.unit)
 		case s.action&starts != 0:

@@ -63,8 +63,9 @@ func announceReload() {
 // An upkeepInput is what the work of upkeep depends on.
 type upkeepInput struct {
 	stamp     string
-	generated int64 // 0 from the generator of an older version
-	groups    bool  // this node maintains the placement files of followers
+	generated int64  // 0 from the generator of an older version
+	groups    bool   // this node maintains the placement files of followers
+	stopped   string // see stoppedEverywhere
 }
 
 // upkeep prepares this node and updates the groups after each change of the unit files, until ctx ends.
@@ -77,15 +78,19 @@ func (s *Services) upkeep(ctx context.Context) {
 		case <-again:
 		}
 		s.mu.Lock()
-		own, groups := s.own, s.upkeepInput.groups
+		own, groups, stopped := s.own, s.upkeepInput.groups, s.upkeepInput.stopped
 		s.mu.Unlock()
+		var unmarked error
+		if groups || own.Own {
+			unmarked = markStopped(stopped)
+		}
 		g, err := newGraph(own), CreateRuntimeFiles(ctx)
-		if own.Single == nil { // an older version has generated the units
+		if own.Groups == nil { // an older version has generated the units
 			err = errors.Join(err, Reload(ctx))
 		} else if groups && err == nil {
 			g, err = regroup(ctx, own)
 		}
-		if again = nil; err != nil && ctx.Err() == nil {
+		if again, err = nil, errors.Join(err, unmarked); err != nil && ctx.Err() == nil {
 			s.Log.Warn("cannot apply changed unit files", "op", "service", "err", err)
 			again = time.After(lastTry)
 		}

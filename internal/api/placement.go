@@ -15,7 +15,7 @@ const MethodServiceMove = "ssi.service.Move"
 // MethodServiceRequest records that systemctl stops or starts placed units: ServiceRequestParams → nothing.
 const MethodServiceRequest = "ssi.service.Request"
 
-// LocalUnitsEnv, if it is 1, makes systemctl act only on this node's instance of a unit that has several.
+// LocalUnitsEnv set to 1 makes systemctl act only on this node's instance of a unit that has several.
 const LocalUnitsEnv = "SSI_LOCALUNITS"
 
 // ServiceOthers stands for all services of the shared root that have no place of their own.
@@ -38,6 +38,8 @@ type ServiceState struct {
 	Moved map[string]id.Node     `json:"moved"` // where somebody moved one to
 	// Started is what came of the start of a service on those of Held that have tried: why it failed, or "".
 	Started map[string]map[id.Node]string `json:"started,omitempty"`
+	// Lives has the incarnation in which each node has last updated Started, which outlasts a blackout.
+	Lives map[id.Node]id.Incarnation `json:"lives,omitempty"`
 	// Own is what the unit files of nodes say that have a root of their own: each can run what it agrees with Units
 	// about.
 	Own map[id.Node]map[string]ServiceUnit `json:"own,omitempty"`
