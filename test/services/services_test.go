@@ -171,9 +171,9 @@ func TestServicesWrong(t *testing.T) {
 
 	c.ExpectStatus(nil, "ssi service place systemd-journald 1", 1, "^$", `systemd-journald must run on every node`)
 
-	// A problem is no longer reported once it is fixed.
+	// Once a problem is fixed, only the notices of past failures remain.
 	c.Expect(nil, "mkdir /srv/data && mount -t tmpfs data /srv/data && systemctl start data", "^$")
-	c.WaitMatch(1, "ssi status | grep -c 'start data'", "^0\n$")
+	c.WaitMatch(1, "ssi status | grep -v ' ago: ' | grep -c 'start data'", "^0\n$")
 }
 
 // TestNoSystemd: a root without systemd is reported, and users can still log in. Its inittab entries are kept running.
