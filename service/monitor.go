@@ -128,6 +128,9 @@ func (s *Services) inspectUnit(ctx context.Context, c *dbus.Conn, name string, c
 	if !s.own.Own && s.own.Groups[name] != "" { // a broken client must not make the service that it uses move
 		u.enabled = u.part
 	}
+	if unit := name + ".service"; s.own.onEveryNode(unit) && !s.stopped[unit].IsZero() {
+		u.wanted = false // its watchUnit may have missed the stop
+	}
 	before := h.confirmed
 	if h.observeUnit(u); h.confirmed != before {
 		s.Log.Warn("service failed", "op", "service", "service", name, "err", h.confirmed.cause)

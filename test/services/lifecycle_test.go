@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
 	"ssi/test/harness"
 )
 
@@ -60,4 +61,21 @@ func TestServiceLifecycle(t *testing.T) {
 		c.WaitOutput(1, "cat /srv/log", "start-app-node2")
 		c.Expect(nil, "grep -e ready -e start-app /srv/log", "^ready-db\nstart-app-node2\n$")
 	})
+}
+
+// TestServiceStoppedInOutage: an instance that has missed a stop ends when its node returns.
+func TestServiceStoppedInOutage(t *testing.T) {
+	testkit.Long(t, "it waits until a node is declared dead")
+	t.Parallel()
+	c := harness.StartServices(t, 3, vmtest.Services, harness.AddNapService(t))
+	c.WaitSystemd(3)
+	c.Script(1, "systemctl enable -q nap; ssi service place nap every")
+	waitRunning(c, "1,2,3", "nap")
+	testkit.Must(t, errors.Join(c.Cut(c.Context(), 3, 1, false), c.Cut(c.Context(), 3, 2, false)))
+	c.WaitMatch(1, "ssi service", `nap +every +1,2 `)
+	c.WaitOutput(1, "systemctl stop nap && echo stopped", "stopped")
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitMatch(1, "ssi service ls --json | tr -d ' \n'", `"started":.*"nap":\{[^}]*"3":""`)
+	c.WaitMatch(3, "ssi services systemctl is-active nap", "^(inactive|failed)")
+	c.Expect(nil, "ssi service why nap", "stays stopped")
 }
