@@ -50,10 +50,10 @@ var deviceScripts = []deviceScript{
 	{"tree", `realpath /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
 there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
 ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
-ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
+ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices open $R/a/b/far o
 there rm -r /dev/a; soon test ! -e $R/a/log; ls $R/shm /cluster/node9/dev 2>&1 | grep -c 'No such'
 touch $R/new 2>&1 | grep -o 'not permitted'; ls -l $R/vd* $R/pts $R/ctty/pts >/dev/null && soon unused`,
-		`/dev 00 00 1:3 far near 640 7 8 640 7 8 1 2 not permitted`},
+		`/dev 00 00 1:3 far near 640 7 8 640 7 8 ok 2 not permitted`},
 	{"terminal", `pair; stty -F $R/$T 4800 rows 33; there stty -F /dev/$T speed; stty -F $R/$T size
 echo out >$R/$T; shows out; devices read $R/$T n; devices read $R/$T r 100000
 stty -F $R/$T min 0 time 1; devices read $R/$T r; stty -F $R/$T min 1 time 0
@@ -110,7 +110,7 @@ there sh -c 'echo abcdefgh >/dev/vdb'; hold devices hold $R/vdb r; ask 2; to 2; 
 hold ssi onnode 2 devices hold /dev/vdb r; ask 2; to 1; ask 2; end; soon unused
 hold devices hold $R/vdb x; to 2 2>&1 | grep -o 'exclusive use'; end
 pair; hold devices cat $R/$T r; for n in 2 1; do to $n; echo on$n >&5; line; done; printf . >&5; end; echo $?
-there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2; end
+there mknod /dev/log2 c 1 11; hold devices hold $R/log2 o; to 2; end
 there rm /dev/log2; soon unused`,
 		`held ab cd /dev/.local/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be reopened.*`},
 	{"command", `ssi dev ls 2 --json | grep -c '"path": "/cluster/node2/dev/vdb"'; nobody ssi dev | awk '$2 == "vdb" { print $1 }'

@@ -19,6 +19,8 @@ import (
 
 // kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there.
 var kernelScripts = []deviceScript{
+	{"log", `there mknod /dev/log3 c 1 11; devices hold $R/log3 r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
+there rm /dev/log3; soon unused`, `1`},
 	{"lazy", `grep -c '^cuse\|^nbd' /proc/modules; stat -c %F $R/rtc0 $R/vdb; ls -lL $R/{rtc,vd,disk/by-id/,ttyS}* >/dev/null 2>&1
 ls /dev/ssi /dev/nbd* 2>/dev/null; there stat -c %F /cluster/node1/dev/vda /cluster/node1/dev/ttyS0
 there sh -c 'head -c 2048 /cluster/node1/dev/vda | md5sum' | cmp - <(head -c 2048 /dev/vda | md5sum)

@@ -114,7 +114,7 @@ int main(int argc, char **argv) {
 		return 0;
 	}
 	char *how = argv[3]; // letters for the flags
-	int flags = (strchr(how, 'w') ? O_RDWR : O_RDONLY) | (strchr(how, 'x') ? O_EXCL : 0) |
+	int flags = (strchr(how, 'w') ? O_RDWR : strchr(how, 'o') ? O_WRONLY : O_RDONLY) | (strchr(how, 'x') ? O_EXCL : 0) |
 		    (strchr(how, 'n') ? O_NONBLOCK : 0) | (strchr(how, 'c') ? 0 : O_NOCTTY);
 	int fd = must(open(argv[2], flags));
 	if (!strcmp(what, "open")) {
