@@ -41,7 +41,7 @@ func (it *intermediateTable) noteKillable(s *signalForwarder, pidfd int) {
 // processTable.records, which drops those of dead processes.
 func (it *intermediateTable) recoverKills() {
 	notes, killed := it.killable(), proc.Notes{Dir: filepath.Join(it.c.RunDir, "killed")}
-	pids, _ := proc.Numbers(notes.Dir) // fails if nothing was ever noted
+	pids, _ := proc.Numbers(notes.Dir) // the directory exists only after the first record
 	for _, pid := range pids {
 		pidfd, _ := notes.Open(int32(pid))
 		_ = pidfd.Close() // if there is one
