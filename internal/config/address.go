@@ -48,10 +48,25 @@ func ParseAddress(text string) (Address, error) {
 		return Address{}, fmt.Errorf("%q is not a host name or IP address, such as node1, 10.0.0.1 or [fd00::1]:%d",
 			text, Port)
 	}
-	if a.IP.Is4() && hasLength && a.Prefix.Bits() < 31 && a.IP == a.Prefix.Masked().Addr() {
-		return Address{}, fmt.Errorf("%q is a network address; use a host address in that network", text)
+	if err := CheckHostPart(text); err != nil {
+		return Address{}, err
 	}
 	return a, nil
+}
+
+// CheckHostPart returns an error if text is an IPv4 address with a prefix length, and is the first or last address of
+// its network. Networks of two addresses have neither (RFC 3021).
+func CheckHostPart(text string) error {
+	p, _ := netip.ParsePrefix(strings.NewReplacer("[", "", "]", "").Replace(strings.TrimSpace(text)))
+	switch {
+	case !p.Addr().Is4() || p.Bits() >= 31:
+		return nil
+	case p == p.Masked():
+		return fmt.Errorf("%q is a network address; use a host address in that network", text)
+	case !p.Contains(p.Addr().Next()):
+		return fmt.Errorf("%q is a broadcast address; use a host address in that network", text)
+	}
+	return nil
 }
 
 // resolvable reports whether a resolver accepts name. Digits and dots alone are a mistyped IP address.

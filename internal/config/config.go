@@ -160,13 +160,7 @@ func readFile(path string, limit int64) ([]byte, error) {
 func Parse(file, text string) (Config, error) {
 	var raw map[string]any
 	if _, err := toml.Decode(text, &raw); err != nil {
-		e := &Error{File: file, Text: strings.ReplaceAll(err.Error(), "\n", " ")}
-		var p toml.ParseError
-		if errors.As(err, &p) {
-			e.Line, e.Col, e.Text = max(p.Position.Line, 1), max(p.Position.Col, 1),
-				strings.ReplaceAll(p.Message, "\n", " ")+syntaxHint(p.Message)
-		}
-		return Config{}, e
+		return Config{}, syntaxError(file, text, err)
 	}
 	if wrong := kinds(reflect.TypeFor[Config](), raw, ""); len(wrong) > 0 {
 		return Config{}, first(file, text, wrong)
@@ -318,6 +312,9 @@ func checkVoters(n int) error {
 }
 
 func checkPath(path string) error {
+	if clean := filepath.Clean(path); filepath.IsAbs(path) && path == clean+"/" {
+		return fmt.Errorf("%q must not end with /; write %q", path, clean)
+	}
 	if !filepath.IsAbs(path) || filepath.Clean(path) != path {
 		return fmt.Errorf("%q: an absolute path without . and .. is needed", path)
 	}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -58,7 +59,8 @@ func (v CVIP) checkAddresses() error {
 func checkVirtual(text string) error {
 	a, err := netip.ParseAddr(text)
 	if err != nil || !a.Is4() {
-		return fmt.Errorf("%q: must be an IPv4 address of a host, such as 10.0.0.50", text)
+		return cmp.Or(CheckHostPart(text),
+			fmt.Errorf("%q: must be an IPv4 address of a host, such as 10.0.0.50", text))
 	}
 	return checkHost(a)
 }

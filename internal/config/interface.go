@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -271,7 +272,7 @@ func (n Interface) checkGateway() error {
 func checkIP(s string) error {
 	a, err := netip.ParseAddr(s)
 	if err != nil || a.Zone() != "" || a.Is4In6() {
-		return fmt.Errorf("%q is not an IP address", s)
+		return cmp.Or(CheckHostPart(s), fmt.Errorf("%q is not an IP address", s))
 	}
 	return checkHost(a)
 }

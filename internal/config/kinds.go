@@ -87,17 +87,6 @@ func tableKinds(typ reflect.Type, table map[string]any, path string) []mistake {
 	return all
 }
 
-// syntaxHint returns a hint for a common error message of the TOML parser.
-func syntaxHint(message string) string {
-	switch {
-	case strings.HasPrefix(message, "Invalid float"), strings.HasPrefix(message, "expected value"):
-		return `; text and addresses must be in straight quotes, as in "10.0.0.1"`
-	case strings.HasSuffix(message, "already been defined."):
-		return " Remove this one and edit the earlier one."
-	}
-	return ""
-}
-
 // misplaced returns a hint for a setting that exists in another table.
 func misplaced(name string) string {
 	top := reflect.TypeFor[Config]()

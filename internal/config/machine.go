@@ -80,7 +80,8 @@ func CheckPowerButton(s string) error {
 // checkHostname takes what hostname(7) allows, as the start of the machine does.
 func checkHostname(s string) error {
 	if len(s) > 64 || !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?$`).MatchString(s) {
-		return fmt.Errorf("%q cannot be the name of a machine: letters, digits, - and . are allowed, at most 64", s)
+		return fmt.Errorf("%q cannot be the name of a machine: letters, digits, - and . are allowed, at most 64, "+
+			"and it must start and end with a letter or digit", s)
 	}
 	return nil
 }

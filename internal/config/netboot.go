@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -187,7 +188,7 @@ func checkTime(s, example string, least, most time.Duration) error {
 
 func checkIP4(s string) error {
 	if a, err := netip.ParseAddr(s); err != nil || !a.Is4() {
-		return fmt.Errorf("%q is not an IPv4 address", s)
+		return cmp.Or(CheckHostPart(s), fmt.Errorf("%q is not an IPv4 address", s))
 	}
 	return checkIP(s)
 }

@@ -13,14 +13,18 @@ type place struct{ line, col int }
 // places only of what it refuses itself. The text must be one that the decoder
 // takes; of any other the result may miss keys.
 func places(text string) map[string]place {
-	s := scanner{text: text, at: map[string]int{}, tables: map[string]int{}}
+	s := newScanner(text)
 	s.document()
 	out := make(map[string]place, len(s.at))
 	for path, offset := range s.at {
-		out[path] = place{line: 1 + strings.Count(text[:offset], "\n"),
-			col: offset - strings.LastIndexByte(text[:offset], '\n')}
+		out[path] = placeOf(text, offset)
 	}
 	return out
+}
+
+func placeOf(text string, offset int) place {
+	before := text[:offset]
+	return place{line: 1 + strings.Count(before, "\n"), col: offset - strings.LastIndexByte(before, '\n')}
 }
 
 // scanner walks over a TOML text (https://toml.io/en/v1.0.0) without
@@ -30,6 +34,12 @@ type scanner struct {
 	i      int
 	at     map[string]int // path -> offset of its first mention
 	tables map[string]int // path of an array of tables -> how many there are
+	open   int            // offset of the outermost list, inline table or string in which the text ends; 0 if none
+	ended  bool           // the text has ended inside one of them
+}
+
+func newScanner(text string) *scanner {
+	return &scanner{text: text, at: map[string]int{}, tables: map[string]int{}}
 }
 
 // document goes over the text; of what is no TOML every loop takes a byte, so
@@ -84,7 +94,7 @@ func (s *scanner) setting(prefix string) {
 
 func (s *scanner) value(path string) {
 	s.blank()
-	rest := s.text[s.i:]
+	begin, rest := s.i, s.text[s.i:]
 	switch {
 	case strings.HasPrefix(rest, `"""`), strings.HasPrefix(rest, "'''"):
 		s.quoted(rest[:3])
@@ -111,6 +121,9 @@ func (s *scanner) value(path string) {
 			s.i++
 		}
 	}
+	if s.ended {
+		s.open = begin
+	}
 }
 
 // more goes to the next element of an array or inline table, or behind its end.
@@ -119,10 +132,8 @@ func (s *scanner) more(end string) bool {
 	if s.skip(",") {
 		s.blank()
 	}
-	if s.i >= len(s.text) || s.skip(end) {
-		return false
-	}
-	return true
+	s.ended = s.i >= len(s.text)
+	return !s.ended && !s.skip(end)
 }
 
 type keyPart struct {
@@ -169,7 +180,7 @@ func (s *scanner) quoted(quote string) {
 			return
 		}
 	}
-	s.i = min(s.i, len(s.text))
+	s.i, s.ended = min(s.i, len(s.text)), true
 }
 
 // blank skips white space, line ends and comments.
