@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/config"
+	"ssi/internal/id"
 )
 
 // slurmSettings is slurm.conf without its nodes. It takes the cluster's name and the controller's address.
@@ -50,12 +52,11 @@ the same address.`,
   ssi service place slurmctld any --address 10.0.0.50/24`,
 		Args: Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			controller, err := netip.ParseAddr(args[0])
-			if err != nil {
-				prefix, _ := netip.ParsePrefix(args[0]) // an invalid prefix has an invalid address
-				controller = prefix.Addr()
+			if err := config.CheckHostPart(args[0]); err != nil {
+				return Usagef("%v", err)
 			}
-			if !controller.Is4() || !controller.IsGlobalUnicast() {
+			controller, err := config.ParseIP(args[0])
+			if err != nil || !controller.Is4() || !controller.IsGlobalUnicast() {
 				return Usagef("%q is not an IPv4 address such as 10.0.0.50/24", args[0])
 			}
 			status, err := Call[api.ClusterStatus](cmd.Context(), env, api.MethodClusterStatus, api.StatusParams{})
@@ -82,20 +83,27 @@ the same address.`,
 func slurmConf(s *api.ClusterStatus, loads []api.Load, controller netip.Addr) (string, []string, error) {
 	var b strings.Builder
 	var omitted []string
+	named := map[string]id.Node{}
+	isController := func(addr string) bool { return strings.HasPrefix(addr, controller.String()+":") }
 	fmt.Fprintf(&b, slurmSettings, strings.ToLower(s.Name), controller)
 	for _, n := range s.Nodes {
 		host, _, _ := net.SplitHostPort(n.Addr) // only a node that never joined has none
 		i := slices.IndexFunc(loads, func(l api.Load) bool { return l.Node == n.Node })
+		name, _, _ := strings.Cut(n.Name, ".") // slurmd looks for its short host name
 		switch {
-		case host == controller.String():
-			return "", nil, fmt.Errorf("%s belongs to node %d; the controller needs an unused address", host, n.Node)
+		case slices.ContainsFunc(append([]string{n.Addr}, n.Others...), isController):
+			return "", nil, fmt.Errorf("%s belongs to node %d; the controller needs an unused address", controller,
+				n.Node)
 		case n.Role == api.RoleWitness:
 		case i < 0:
 			omitted = append(omitted, fmt.Sprintf("node %d is left out: it is %s", n.Node, n.State))
 		case loads[i].Error != "":
 			omitted = append(omitted, fmt.Sprintf("node %d is left out: %s", n.Node, loads[i].Error))
+		case named[name] != 0:
+			omitted = append(omitted, fmt.Sprintf("node %d is left out: node %d has the same short name, %q", n.Node,
+				named[name], name))
 		default:
-			name, _, _ := strings.Cut(n.Name, ".") // slurmd looks for its short host name
+			named[name] = n.Node
 			fmt.Fprintf(&b, "NodeName=%s NodeAddr=%s CPUs=%d RealMemory=%d\n", name, host, loads[i].CPUs,
 				(loads[i].MemTotal>>20)*slurmMemoryPercent/100)
 		}
