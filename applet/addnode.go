@@ -98,8 +98,8 @@ other machines during that time. --next --count 0 cancels this.
 Each line is: MAC[,MAC…] [node=N] [name=NAME] [class=CLASS] [arch=ARCH]
 [address=IPV4] [boot=KIND] [args=…]. args takes the rest of the line, and # starts
 a comment. A CSV file is also accepted if its first line names the columns: mac,
-node, name, class, arch, address, boot, args. Other columns are ignored with a
-warning. Requires root.`,
+node, name (or hostname), class, arch, address (or ip), boot, args. Other columns
+are ignored with a warning. Requires root.`,
 		Example: `  ` + name + ` 52:54:00:77:00:02
   ` + name + ` 52:54:00:77:00:03 --node 3 --name db1 --address 10.0.0.3
   ` + name + ` --next --count 4 --for 15m

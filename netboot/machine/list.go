@@ -52,6 +52,13 @@ func (l *list) parse(text string) ([]api.MachineSpec, error) {
 			continue
 		}
 		spec, err := parseLine(line)
+		if err == nil {
+			err = new(Machine).set(changeOf(spec))
+		}
+		if err != nil && !strings.Contains(line, "=") && strings.ContainsAny(line, ",; \t") {
+			err = fmt.Errorf("%s; a table needs a first line such as mac,name and commas, semicolons or tabs",
+				plain(err))
+		}
 		if err := l.add(n, spec, err); err != nil {
 			return nil, err
 		}

@@ -49,3 +49,19 @@ func TestExtraColumns(t *testing.T) {
 		t.Errorf("%+v, ignored %v, %v", got, ignored, err)
 	}
 }
+
+func TestColumnNames(t *testing.T) {
+	const row = "\n52:54:00:00:00:10,GPU01,10.0.0.3"
+	for _, text := range []string{
+		"MAC Address,Hostname,IP Address" + row, "mac_address,Host name,IP" + row, "MAC-Address,host,ip_address" + row,
+		"mac,name,address,hostname,ip" + row + ",other,10.0.0.4", "mac,hostname,ip,host" + row + ",other",
+	} {
+		if got, _, err := ParseList("list", text); err != nil || got[0].Name != "GPU01" || got[0].Address != "10.0.0.3" {
+			t.Errorf("%q: %+v, %v", text, got, err)
+		}
+	}
+	for _, text := range []string{row, "52:54:00:00:00:10 GPU01 r7", "52:54:00:00:00:10;GPU01", "mac name\n"} {
+		_, _, err := ParseList("list", text)
+		wantErr(t, err, errno.Invalid, "a table needs a first line such as mac,name")
+	}
+}

@@ -30,16 +30,28 @@ func findColumns(text string) (columns []string, delimiter rune, line int) {
 			columns := strings.Split(strings.ToLower(s), string(delimiter))
 			for i, c := range columns {
 				columns[i] = strings.Trim(c, "\" \t\r\n")
-				if columns[i] == "mac address" {
-					columns[i] = columnMAC
-				}
 			}
+			renameColumns(columns)
 			if slices.Contains(columns, columnMAC) {
 				return columns, delimiter, line
 			}
 		}
 	}
 	return nil, 0, 0
+}
+
+// renameColumns replaces the other names that inventories give to a column. The first column of a kind is used, unless
+// one has the proper name.
+func renameColumns(columns []string) {
+	proper := map[string]string{
+		"macaddress": columnMAC, "hostname": "name", "host": "name", "ip": "address", "ipaddress": "address",
+	}
+	joined := strings.NewReplacer(" ", "", "_", "", "-", "")
+	for i, c := range columns {
+		if name := proper[joined.Replace(c)]; name != "" && !slices.Contains(columns, name) {
+			columns[i] = name
+		}
+	}
 }
 
 // table reads the rows below the names of the columns. An empty cell says nothing.
