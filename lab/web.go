@@ -21,6 +21,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -55,20 +56,20 @@ leads to NODE, by default node 1. It cannot be used with --vm.`, "  ssi lab web"
 func (l *Lab) Web(ctx context.Context, n id.Node) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, webTimeout)
 	defer cancel()
-	node, err := l.Dial(ctx, n)
-	if err != nil {
-		return "", err
-	}
-	defer node.Close()
-	var status api.WebStatus
-	if err = node.Call(ctx, api.MethodWebStatus, nil, &status); err == nil && status.URL == "" {
-		err = node.Call(ctx, api.MethodWebSwitch, api.WebSwitchParams{Listen: config.WebListen}, nil)
-	}
-	if err != nil {
-		return "", err
-	}
 	var login api.WebLink
-	if err := node.Call(ctx, api.MethodWebLogin, api.WebLoginParams{}, &login); err != nil {
+	var err error
+	for range retry.Until(ctx, readyPoll, startPoll) { // the node may be booting
+		root, off := l.Root(ctx, n)
+		if off != nil {
+			return "", off
+		}
+		if login, err = webLogin(ctx, root+socketPath); !errno.Is(err, errno.Unavailable) {
+			break
+		}
+	}
+	if noDaemon(err) {
+		return "", errno.New(errno.Unavailable, "", n, "its daemon does not answer; see `ssi lab logs %d`", n)
+	} else if err != nil {
 		return "", err
 	}
 	link, err := url.Parse(login.URL)
@@ -80,6 +81,23 @@ func (l *Lab) Web(ctx context.Context, n id.Node) (string, error) {
 		return "", fmt.Errorf("lab: forward the web view: %w", err)
 	}
 	return link.String(), nil
+}
+
+// webLogin turns the web view on, and gets a link from the daemon that listens at socket.
+func webLogin(ctx context.Context, socket string) (login api.WebLink, err error) {
+	node, err := api.DialPath(ctx, socket)
+	if err != nil {
+		return login, err
+	}
+	defer node.Close()
+	var status api.WebStatus
+	if err = node.Call(ctx, api.MethodWebStatus, nil, &status); err == nil && status.URL == "" {
+		err = node.Call(ctx, api.MethodWebSwitch, api.WebSwitchParams{Listen: config.WebListen}, nil)
+	}
+	if err == nil {
+		err = node.Call(ctx, api.MethodWebLogin, api.WebLoginParams{}, &login)
+	}
+	return login, err
 }
 
 // forwardWeb is the client's side of methodWeb.

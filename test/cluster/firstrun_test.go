@@ -41,6 +41,8 @@ func TestMakeLab(t *testing.T) {
 		t.Errorf("the second link leads to %s, the first to %s", again, addr)
 	}
 	harness.HostScript(t, "/", offered[6][1]+"\n"+offered[7][1])
+	restart := strings.Replace(offered[6][1], " crash ", " start ", 1)
+	checkLoginLink(t, harness.HostScript(t, "/", restart+"\n"+offered[5][1]+" 3")) // while the node boots
 	shell.Type("exit\n")
 	testkit.Must(t, cmd.Wait())
 	listener, err := net.Listen("tcp", addr)
