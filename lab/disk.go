@@ -185,7 +185,7 @@ func (m *machine) writeFiles() error {
 			return err
 		}
 	}
-	return m.skipBinfmtUnits()
+	return m.skipHostUnits()
 }
 
 // writeNew writes a file that replaces what the host has there, also a link.

@@ -27,15 +27,15 @@ func dropCapabilities() error {
 	return nil
 }
 
-// skipBinfmtUnits tells a distribution's systemd to leave binfmt_misc alone. These units would fail, or reach the
-// host's formats through another mount of /proc.
-func (m *machine) skipBinfmtUnits() error {
+// skipHostUnits tells a distribution's systemd to leave binfmt_misc and fusectl alone. These units would fail, or give
+// the node the host's binary formats and all its FUSE connections.
+func (m *machine) skipHostUnits() error {
 	if m.s.opts.Root == "" || m.s.opts.oneRoot() && m.n != 1 {
 		return nil
 	}
 	for _, unit := range []string{
 		"systemd-binfmt.service", "binfmt-support.service", "proc-sys-fs-binfmt_misc.automount",
-		"proc-sys-fs-binfmt_misc.mount",
+		"proc-sys-fs-binfmt_misc.mount", "sys-fs-fuse-connections.mount",
 	} {
 		if err := writeNew(m.pathIn("/etc/systemd/system.control/"+unit+".d/ssi-lab.conf"),
 			"[Unit]\nConditionVirtualization=!container\n", 0o644); err != nil {

@@ -111,7 +111,7 @@ func TestLabServices(t *testing.T) {
 	got := ssiLab(t, "", "exec", "--name", name, "2", "sh", "-c", `systemctl is-active basic.target
 systemctl show -P ConditionResult systemd-binfmt
 for view in env 'ssi services'; do
-	$view find /proc/sys/vm /proc/sys/kernel/core_pattern /proc/irq /proc/sys/kernel/shmmax -type f -writable
+	$view find /proc/sys/vm /proc/sys/kernel/core_pattern /proc/irq /sys/fs/fuse /proc/sys/kernel/shmmax -type f -writable
 done
 ssi reboot --kernel /nonexistent 2>&1 | grep -o container`)
 	if want := "active\nno\n/proc/sys/kernel/shmmax\n/proc/sys/kernel/shmmax\ncontainer\n"; got.Stdout != want {
