@@ -109,8 +109,14 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	if s.machine.Kernel != "" || s.machine.Modules != "" {
 		return o, applet.Usagef("--kernel and --modules require --vm: other nodes run the host's kernel")
 	}
-	if dir, err := os.Getwd(); err == nil && o.Root == "" && !o.CFS && unseen(dir) {
+	dir, _ := os.Getwd() // empty if it has been removed
+	switch {
+	case !unseen(dir):
+	case o.Root == "" && !o.CFS:
 		o.Share = append(o.Share, dir)
+	case (o.Root == "" || o.Root == "/") && !o.Apart:
+		fmt.Fprintf(c.env.Err,
+			"lab: the nodes do not see the files in %s: a shared root omits /tmp and other file systems\n", dir)
 	}
 	return o, nil
 }
@@ -137,7 +143,7 @@ status is that of CMD. Without CMD it runs an interactive shell. It enters the n
 as lab exec does.
 
 CMD starts in the current directory; when the nodes cannot see that, each gets a
-copy of its own.`,
+copy of its own, except with --cfs or --root.`,
 		Example: `  ssi lab run
   ssi lab run -n 5 -- sh ./script.sh
   ssi lab run -- onall uname -n`,

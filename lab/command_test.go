@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/pty"
@@ -51,6 +52,33 @@ func TestRunCommand(t *testing.T) {
 	cmd.Dir = dir
 	if raw, err := cmd.CombinedOutput(); err != nil || string(raw) != "data\n" {
 		t.Errorf("script in /tmp: %v: %q", err, raw)
+	}
+}
+
+// Without options, a lab has three nodes with the profile fast, and each has its own root.
+func TestRunDefaults(t *testing.T) {
+	var flags startFlags
+	flags.add(&cobra.Command{})
+	t.Chdir("/")
+	got, err := flags.options(&commands{})
+	testkit.Must(t, err)
+	testkit.Must(t, got.complete())
+	if got.Nodes != 3 || got.Profile != "fast" || got.CFS || got.Root != "" || got.Services || got.Disk != 512<<20 {
+		t.Errorf("got %+v", got)
+	}
+}
+
+// A shared root cannot include a copy of the working directory, so the lab warns that it is missing.
+func TestHiddenDirectory(t *testing.T) {
+	needRoot(t)
+	dir, err := os.MkdirTemp("/tmp", "hidden")
+	testkit.Must(t, err)
+	defer os.Remove(dir)
+	cmd := labCmd(t, "run", "--console", "--name", labName("hidden"), "-n", "1", "--root", "/", "pwd")
+	cmd.Dir = dir
+	want := "lab: the nodes do not see the files in " + dir + ": a shared root omits /tmp and other file systems\n/\n"
+	if raw, err := cmd.CombinedOutput(); err != nil || string(raw) != want {
+		t.Errorf("%v: got %q, want %q", err, raw, want)
 	}
 }
 
