@@ -24,7 +24,7 @@ func (c *commands) debian() *cobra.Command {
 it in DIR, which must be new or empty. It needs mmdebstrap(1). Nodes cannot reach
 the Internet, so name all the packages that you want to try.`,
 		Example: `  ssi lab debian /var/tmp/debian nginx redis-server
-  ssi lab run --root /var/tmp/debian --cfs --services`,
+  ssi lab run --root /var/tmp/debian --cfs --services --profile lan`,
 		Args: applet.Args(1, -1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := precheck(); err != nil {
@@ -44,7 +44,7 @@ the Internet, so name all the packages that you want to try.`,
 			} else if err != nil {
 				return fmt.Errorf("mmdebstrap: %w; remove %s before you try again", err, dir)
 			}
-			_, err := fmt.Fprintf(c.env.Out, "next: `ssi lab run --root %s --cfs --services`\n", dir)
+			_, err := fmt.Fprintf(c.env.Out, "next: `ssi lab run --root %s --cfs --services --profile lan`\n", dir)
 			return err
 		},
 	}, applet.ExitPlain)
