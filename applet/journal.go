@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -121,9 +122,11 @@ func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, a
 	}
 	var wg sync.WaitGroup
 	var ends []end
+	stderr, watched := &notingWriter{Writer: env.Stderr}, *env
+	watched.Stderr = stderr
 	wg.Go(func() {
 		command := func(i int) (id.Node, []string) { return journalCommand(nodes[i], reader, argv) }
-		ends = runEach(ctx, env, "journal", nodes, command, func(i int) io.WriteCloser {
+		ends = runEach(ctx, &watched, "journal", nodes, command, func(i int) io.WriteCloser {
 			return &entryWriter{ctx: ctx, node: nodes[i].Name, to: lines[i]}
 		})
 	})
@@ -137,6 +140,12 @@ func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, a
 	switch {
 	case o.follow:
 		err = follow(lines, show)
+	case last && len(*o.strings["grep"]) > 0:
+		ordered := make([]chan entry, len(lines))
+		for i := range lines {
+			ordered[i] = oldestFirst(lines[i])
+		}
+		err = lastOf(o.lines, ordered, show)
 	case last:
 		err = lastOf(o.lines, lines, show)
 	default:
@@ -146,7 +155,47 @@ func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, a
 	if err != nil {
 		return err
 	}
+	if len(*o.strings["grep"]) > 0 && !stderr.used.Load() { // journalctl exits silently with 1 if nothing matches
+		unmatched := func(e end) bool { return e.status == 1 && e.err == nil }
+		if !slices.ContainsFunc(ends, func(e end) bool { return !unmatched(e) }) {
+			return StatusError(1)
+		}
+		for i := range ends {
+			if unmatched(ends[i]) {
+				ends[i].status = 0
+			}
+		}
+	}
 	return reportEnds(env, "journal", ends)
+}
+
+// A notingWriter remembers whether anything was written to it.
+type notingWriter struct {
+	io.Writer
+	used atomic.Bool
+}
+
+func (w *notingWriter) Write(p []byte) (int, error) {
+	w.used.Store(true)
+	return w.Writer.Write(p)
+}
+
+// oldestFirst reads all entries of a node, and returns them in a closed channel. With both --grep and --lines, some
+// versions of journalctl print the newest first.
+func oldestFirst(node chan entry) chan entry {
+	var all []entry
+	for e := range node {
+		all = append(all, e)
+	}
+	if len(all) > 1 && all[0].at.After(all[len(all)-1].at) {
+		slices.Reverse(all)
+	}
+	ordered := make(chan entry, len(all))
+	for _, e := range all {
+		ordered <- e
+	}
+	close(ordered)
+	return ordered
 }
 
 // merge gives out the entries of several nodes in the order of time. Those of one node come in that order.
