@@ -123,20 +123,20 @@ func resolvePlace(ctx context.Context, env *Env, text string) string {
 	return text
 }
 
-// printFailures prints the recent failures of a service, and why it has moved.
+// printFailures prints the recent failures of a service and its followers, and why it has moved.
 func printFailures(w io.Writer, s *api.ServiceState, name string) {
 	to, reason := s.Moved[name], "manually"
 	for _, f := range s.Failures {
-		if s.Follows[f.Service] == name && f.MovedTo == to {
-			reason = fmt.Sprintf("because %s failed on node %d", f.Service, f.Node)
-		}
-		if f.Service != name {
+		who, whose := "it", ""
+		if s.Follows[f.Service] == name {
+			who, whose = f.Service, " of "+f.Service
+		} else if f.Service != name {
 			continue
 		}
-		fmt.Fprintf(w, "Failures on node %d: %d, the last at %s: %s.\n", f.Node, f.Count,
+		fmt.Fprintf(w, "Failures%s on node %d: %d, the last at %s: %s.\n", whose, f.Node, f.Count,
 			f.Last.Local().Format(time.DateTime), printable(f.Cause))
 		if f.MovedTo == to {
-			reason = fmt.Sprintf("because it failed on node %d", f.Node)
+			reason = fmt.Sprintf("because %s failed on node %d", who, f.Node)
 		}
 	}
 	if to != 0 && s.Follows[name] == "" {
@@ -376,12 +376,17 @@ func serviceWhy(env *Env) *cobra.Command {
 			u, placed := s.Units[name]
 			switch {
 			case placed:
-				where := "on node " + numbers(s.Held[name])
+				where, idle := "runs on node "+numbers(s.Held[name]), idleNodes(cmd.Context(), env, name, s.Held[name])
 				if len(s.Held[name]) == 0 {
-					where = "nowhere, because no node that its placement allows is UP"
+					where = "runs nowhere, because no node that its placement allows is UP"
+				} else if len(idle) > 0 {
+					where = "is placed on node " + numbers(s.Held[name])
 				}
-				fmt.Fprintf(env.Stdout, "%s runs %s: %s says %q.\n", name, where, u.From, u.Place)
-				if err := startFailure(&s, name); err != nil {
+				fmt.Fprintf(env.Stdout, "%s %s: %s says %q.\n", name, where, u.From, u.Place)
+				if len(idle) > 0 {
+					fmt.Fprintf(env.Stdout, "It is not running on node %s.\n", numbers(idle))
+				}
+				if err := groupFailure(&s, name); err != nil {
 					fmt.Fprintf(env.Stdout, "%v.\n", err)
 				}
 				printGroup(env.Stdout, &s, name)

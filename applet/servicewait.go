@@ -74,7 +74,7 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 		}):
 			progress = fmt.Sprintf("Starting on node %s …", numbers(held))
 		default:
-			return held, startFailure(&s, name)
+			return held, groupFailure(&s, name)
 		}
 		if progress != said && env.Now().Sub(began) > 2*time.Second {
 			said = progress
@@ -96,6 +96,31 @@ func startFailure(s *api.ServiceState, name string) error {
 		}
 	}
 	return nil
+}
+
+// groupFailure returns the startFailure of a service, or else that of a service that it takes along.
+func groupFailure(s *api.ServiceState, name string) error {
+	err := startFailure(s, name)
+	for _, member := range service.Group(s, name) {
+		if err == nil && s.Follows[member] == name {
+			err = startFailure(s, member)
+		}
+	}
+	return err
+}
+
+// idleNodes returns those of the nodes that are known not to run a placed service now.
+func idleNodes(ctx context.Context, env *Env, name string, nodes []id.Node) (idle []id.Node) {
+	facts, _ := Call[api.Facts](ctx, env, api.MethodFacts, struct{}{}) // without them, nothing is known
+	for _, f := range facts.Nodes {
+		runs := slices.ContainsFunc(f.Services, func(s api.ServiceStatus) bool {
+			return s.Name == name && (s.Active == "active" || s.Active == "reloading")
+		})
+		if f.Services != nil && !runs && slices.Contains(nodes, f.Node) {
+			idle = append(idle, f.Node)
+		}
+	}
+	return idle
 }
 
 // activeUnits returns the active units of the named services.

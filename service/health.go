@@ -90,7 +90,8 @@ func (h *health) observeAddress(address string, present, linkUp bool, now time.T
 }
 
 // observeCheck notes the result of a health check, and the state of the unit after it. Like a start, the first
-// successful check of a run may take as long as the unit's start timeout.
+// successful check of a run may take as long as the unit's start timeout. That can be infinite, so failed checks are
+// reported in the meantime.
 func (h *health) observeCheck(err error, u unitState) {
 	switch {
 	case err == nil:
@@ -98,11 +99,17 @@ func (h *health) observeCheck(err error, u unitState) {
 			h.problem, h.restartAt = "", time.Time{}
 		}
 		h.failedChecks, h.checkProblem, h.passedRun = 0, "", u.activated
-	case u.active != "active" || u.busy || h.recovering() || u.young && u.activated != h.passedRun:
+	case u.active != "active" || u.busy || h.recovering():
 		h.failedChecks = 0
+	case h.failedChecks+1 < checkAttempts:
+		h.failedChecks++
 	default:
-		if h.failedChecks++; h.failedChecks == checkAttempts {
-			h.failedChecks, h.checkProblem = 0, "health check: "+err.Error()
+		switch h.failedChecks, h.checkProblem = 0, "health check: "+err.Error(); {
+		case u.stoppedPart != "": // a restart would start that
+			h.checkProblem += " (not restarted, because " + u.stoppedPart + " was stopped)"
+		case u.young && u.activated != h.passedRun:
+			h.checkProblem += " (none has passed since its start)"
+		default:
 			h.suspected = &failure{cause: h.checkProblem, restart: true}
 		}
 	}

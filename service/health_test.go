@@ -49,6 +49,22 @@ func TestObserveCheck(t *testing.T) {
 	}
 }
 
+func TestCheckReportsWithoutRestart(t *testing.T) {
+	for _, u := range []unitState{{young: true}, {stoppedPart: "db@main"}} {
+		var h health
+		u.active, u.activated = "active", 1
+		for range checkAttempts {
+			h.observeCheck(errors.New("refused"), u)
+		}
+		if h.trouble() == "" || h.suspected != nil {
+			t.Errorf("%+v: %+v", u, h)
+		}
+		if h.observeCheck(nil, u); h.trouble() != "" {
+			t.Errorf("%+v, after a passed check: %+v", u, h)
+		}
+	}
+}
+
 func TestSlowStartIsNoFailure(t *testing.T) {
 	for state, want := range map[string]bool{"activating": false, "active": false, "inactive": true, "failed": true} {
 		h := health{suspected: &failure{fatal: true, restart: true}}

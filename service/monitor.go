@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -95,6 +96,11 @@ func (s *Services) inspect(ctx context.Context, c *dbus.Conn, names []string) er
 	defer cancel()
 	s.inspectAddresses()
 	crashed, err := c.ListUnitsFilteredContext(ctx, []string{"failed", "auto-restart"})
+	for _, u := range crashed {
+		if isCheckUnit(u.Name) { // systemd keeps one that was removed while it ran
+			_ = c.ResetFailedUnitContext(ctx, u.Name) // the others are gone by now
+		}
+	}
 	for _, name := range names {
 		if err == nil {
 			listed := slices.ContainsFunc(crashed, func(u dbus.UnitStatus) bool { return u.Name == name+".service" })
@@ -196,7 +202,7 @@ func (s *Services) runCheck(ctx context.Context, c *dbus.Conn, name string, h *h
 	active := err == nil && u.active == "active"
 	if active {
 		if failed = check.run(ctx, c, name); failed != nil {
-			u, err = readUnit(ctx, c, name)
+			u, err = s.readWithParts(ctx, c, name)
 		}
 	}
 	s.mu.Lock()
@@ -206,6 +212,38 @@ func (s *Services) runCheck(ctx context.Context, c *dbus.Conn, name string, h *h
 			signal(s.suspicion)
 		}
 	}
+}
+
+// readWithParts is readUnit for a failed check. The check may depend on the placed units that the service starts on
+// this node, as that of postgresql depends on its instances.
+func (s *Services) readWithParts(ctx context.Context, c *dbus.Conn, name string) (unitState, error) {
+	u, err := readUnit(ctx, c, name)
+	if err != nil {
+		return u, err
+	}
+	s.mu.Lock()
+	own, stopped := s.own, s.stopped
+	s.mu.Unlock()
+	for units, i := []string{name + ".service"}, 0; i < len(units); i++ {
+		all, err := c.GetUnitPropertiesContext(ctx, units[i])
+		if err != nil {
+			return u, fmt.Errorf("read the state of %s: %w", units[i], err)
+		}
+		u.busy = u.busy || hasJob(all)
+		if i > 0 && all["ActiveState"] != "active" && !stopped[units[i]].IsZero() {
+			u.stoppedPart = stem(units[i])
+		}
+		for _, d := range dependencies() {
+			parts, _ := all[d.name].([]string)
+			for _, part := range parts {
+				here := own.placed(part) && isFlagged(stem(part))
+				if d.forward&starts != 0 && here && !slices.Contains(units, part) {
+					units = append(units, part)
+				}
+			}
+		}
+	}
+	return u, nil
 }
 
 // suspect reports a failure that a job has noticed. The caller holds s.mu.

@@ -21,6 +21,8 @@ func watchUnit(name string) string { return "ssi-watch-" + plainName(name) + ".t
 // checkUnit returns the name of the unit that runs a service's check command.
 func checkUnit(name string) string { return "ssi-check-" + plainName(name) + ".service" }
 
+func isCheckUnit(unit string) bool { return strings.HasPrefix(unit, "ssi-check-") }
+
 // plainName escapes the character that would make a unit an instance of a template.
 func plainName(name string) string { return strings.ReplaceAll(name, "@", `\x40`) }
 
@@ -55,12 +57,20 @@ type unitState struct {
 	enabled             bool   // itself, or through a unit that activates it
 	part                bool   // another service starts it
 	batch               bool   // it is a oneshot or timer job, which must not be repeated
+	onDemand            bool   // a socket, path, timer or D-Bus client starts it when it is needed
+	skipped             bool   // a condition has prevented its last start
 	young               bool   // it has been active for less than its start timeout
+	stoppedPart         string // a service that it starts, and that was stopped by hand; see readWithParts
 }
 
 // crashed reports whether the unit has failed, even if systemd is going to restart it.
 func (u unitState) crashed() bool {
 	return u.active == "failed" || u.sub == "auto-restart" && u.result != "success"
+}
+
+// exited reports whether the unit should be running, but has ended without a failure or a requested stop.
+func (u unitState) exited() bool {
+	return u.active == "inactive" && u.wanted && u.enabled && !u.busy && !u.batch && !u.onDemand && !u.skipped
 }
 
 func readUnit(ctx context.Context, c *dbus.Conn, name string) (u unitState, err error) {
@@ -76,10 +86,9 @@ func readUnit(ctx context.Context, c *dbus.Conn, name string) (u unitState, err 
 	text := func(key string) string { v, _ := all[key].(string); return v }
 	number := func(key string) uint64 { v, _ := all[key].(uint64); return v }
 	list := func(key string) []string { v, _ := all[key].([]string); return v }
-	job, _ := all["Job"].([]any)
 	u = unitState{active: text("ActiveState"), sub: text("SubState"), result: text("Result"),
 		changed: number("StateChangeTimestampMonotonic"), activated: number("ActiveEnterTimestampMonotonic"),
-		busy: len(job) > 0 && job[0] != uint32(0), wanted: watch.Value.Value() == "active"}
+		busy: hasJob(all), wanted: watch.Value.Value() == "active"}
 	wanters := wantersIn(all)
 	u.part = slices.ContainsFunc(wanters, func(by string) bool { return !isTarget(by) })
 	u.enabled = len(wanters) > 0
@@ -92,6 +101,8 @@ func readUnit(ctx context.Context, c *dbus.Conn, name string) (u unitState, err 
 	}
 	u.batch = text("Type") == "oneshot" && all["RemainAfterExit"] != true ||
 		slices.ContainsFunc(list("TriggeredBy"), func(by string) bool { return strings.HasSuffix(by, ".timer") })
+	u.onDemand = len(list("TriggeredBy")) > 0 || text("Type") == "dbus"
+	u.skipped = all["ConditionResult"] != true || u.result == "exec-condition"
 	u.young = uint64(time.Now().UnixMicro())-number("ActiveEnterTimestamp") < number("TimeoutStartUSec")
 	return u, nil
 }
@@ -108,6 +119,12 @@ func readActivation(ctx context.Context, c *dbus.Conn, name string) (u unitState
 		}
 	}
 	return u, nil
+}
+
+// hasJob reports whether systemd has a job for the unit with these properties.
+func hasJob(properties map[string]any) bool {
+	job, _ := properties["Job"].([]any)
+	return len(job) > 0 && job[0] != uint32(0)
 }
 
 // restart restarts a service that has failed, unless somebody has stopped or started it since. failedRun is the

@@ -220,7 +220,7 @@ func stop(ctx context.Context, name string, own found, leaving []string) error {
 		}
 		var running []string
 		for _, u := range all {
-			if (own.has(name, u.Name) || u.Name == watchUnit(name)) &&
+			if (own.has(name, u.Name) || u.Name == watchUnit(name) || u.Name == checkUnit(name)) &&
 				(u.JobId != 0 || u.ActiveState != "inactive" && u.ActiveState != "failed") {
 				running = append(running, u.Name)
 			}
@@ -228,10 +228,15 @@ func stop(ctx context.Context, name string, own found, leaving []string) error {
 		g := newGraph(own)
 		err = g.load(ctx, c, running...)
 		units, mode := g.handover(running, leaving)
-		return errors.Join(err, each(ctx, units, func(unit string, done chan<- string) error {
+		err = errors.Join(err, each(ctx, units, func(unit string, done chan<- string) error {
 			_, err := c.StopUnitContext(ctx, unit, mode, done)
 			return err
 		}))
+		// Once the service has lost its placement, review would take these for the failures of an ordinary service.
+		for _, unit := range []string{name + ".service", checkUnit(name)} {
+			_ = c.ResetFailedUnitContext(ctx, unit) // it fails if the unit is not loaded
+		}
+		return err
 	})
 }
 

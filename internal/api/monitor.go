@@ -45,6 +45,7 @@ type ServiceStatus struct {
 	Name      string `json:"name"`
 	Active    string `json:"active"`              // systemd's ActiveState; failed also while a restart is pending
 	Monitored bool   `json:"monitored,omitempty"` // the cluster recovers it and reports its failures
+	Exited    bool   `json:"exited,omitempty"`    // it has ended without a failure, although nobody has stopped it
 }
 
 // Certificate is one that a node presents.

@@ -25,6 +25,9 @@ func TestFindings(t *testing.T) {
 		"warning n2: service db has failed\n": func(_ *api.ClusterStatus, f facts) {
 			f[1].Services = []api.ServiceStatus{{Name: "db", Active: "failed"}}
 		},
+		"warning n2: service db has exited\n": func(_ *api.ClusterStatus, f facts) {
+			f[1].Services = []api.ServiceStatus{{Name: "db", Active: "inactive", Monitored: true, Exited: true}}
+		},
 		"warning n1: the network loses packets from node 2\nwarning n4: it is unreachable from node 2-3\n": func(_ *api.ClusterStatus, f facts) {
 			f[1].Lossy, f[1].Unreachable, f[2].Unreachable = []id.Node{1, 4}, []id.Node{4}, []id.Node{4}
 		},

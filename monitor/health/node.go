@@ -80,7 +80,7 @@ func checkOf(part string) Check {
 }
 
 // services reports failed services that the cluster does not monitor. The subsystem reports the others, because only
-// it can tell a crash from an unclean stop.
+// it can tell a crash from an unclean stop. It also reports placed services that have exited, which nothing restarts.
 func (e *evaluation) services(f api.NodeFacts) {
 	if f.ServicesError != "" {
 		e.addNamed(Notice, Service, f.Node, "", "the state of its services is unknown: %s", f.ServicesError)
@@ -89,6 +89,9 @@ func (e *evaluation) services(f api.NodeFacts) {
 		if s.Active == "failed" && !s.Monitored {
 			todo := fmt.Sprintf("see `ssi journal -u %s`; restart it, or run `systemctl reset-failed` there", s.Name)
 			e.addNamed(Warning, Service, f.Node, todo, "service %s has failed", s.Name)
+		} else if s.Exited {
+			todo := fmt.Sprintf("run `systemctl start %s`, or `systemctl stop %[1]s` if that was intended", s.Name)
+			e.addNamed(Warning, Service, f.Node, todo, "service %s has exited", s.Name)
 		}
 	}
 }
