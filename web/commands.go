@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 )
 
@@ -24,6 +25,7 @@ const (
 type target struct {
 	Service string  `json:"service"`
 	Node    id.Node `json:"node"`
+	All     bool    `json:"all"` // a restart also reaches the instances on other nodes
 }
 
 // valid reports whether the fields that are set can be arguments of a command: neither options nor patterns.
@@ -34,6 +36,8 @@ func (t target) valid() bool {
 // command returns the command that root would type for an action, or nil.
 func (t target) command(action string) (argv []string) {
 	switch both := t.Service != "" && t.Node != 0; {
+	case action == "restart" && both && t.All:
+		return []string{"env", "-u", api.LocalUnitsEnv, "systemctl", "restart", t.Service + ".service"}
 	case action == "restart" && both:
 		return []string{"systemctl", "restart", t.Service + ".service"}
 	case action == "move" && both:

@@ -130,6 +130,10 @@ func TestWhoMay(t *testing.T) {
 			t.Errorf("%s ran %s, want %s", action, got, want)
 		}
 	}
+	const everywhere = "2 [env -u SSI_LOCALUNITS systemctl restart a.service]"
+	if got := ask(200, "POST /api/command/restart", root, `{"service":"a","node":2,"all":true}`).Output; got != everywhere {
+		t.Errorf("a restart of all instances ran %s", got)
+	}
 	ask(400, "POST /api/command/stop", root, service)
 	ask(400, "POST /api/command/restart", root, `{"node":2}`)
 	ask(401, "GET /metrics", root, "")

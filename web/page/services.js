@@ -15,7 +15,8 @@ const states = {
 /** @param {View} view */
 export function services(view) {
   const { units, held, failures = [] } = view.feed.services;
-  const where = new Map(Object.keys(units ?? {}).map((name) => [name, held?.[name] ?? []]));
+  const where = new Map(Object.keys(units ?? {}).map((name) =>
+    [name, (held?.[name] ?? []).toSorted((a, b) => a - b)]));
   where.delete("@others");
   for (const [node, details] of Object.entries(view.health?.nodes ?? {})) {
     for (const { name } of details.services ?? []) {
@@ -47,8 +48,8 @@ function state({ feed, health }, name, nodes) {
   if (nodes.length === 0) return h("b", { class: "state bad" }, "runs nowhere");
   /** @param {number} node */
   const stateOn = (node) => {
-    const known = health?.nodes[node]?.services;
-    return known ? known.find((s) => s.name === name)?.active ?? "inactive" : "unknown";
+    const known = health?.nodes[node]?.services, status = known?.find((s) => s.name === name);
+    return !known ? "unknown" : status?.exited ? "exited" : status?.active ?? "inactive";
   };
   return [...new Set(nodes.map(stateOn))].map((active) => {
     const [word, tone] = states[active] ?? [active, "warn"];
@@ -62,8 +63,15 @@ function actions(view, service, nodes) {
   const { feed } = view, movable = ["any", "any=1", "init"].includes(feed.services.units?.[service]?.place ?? "");
   const targets = feed.cluster.nodes.filter((m) =>
     movable && takes(m) && feed.services.nodes?.includes(m.node) && !nodes.includes(m.node));
-  const restart = () => view.act(`${service} is restarting.`, async () =>
-    (await command("restart", { service, node: nodes[0] })).output || `${service} was restarted.`);
+  // A service without a placement is listed only with the nodes where it has failed.
+  const all = Boolean(feed.services.units?.[service]);
+  const restart = () => view.act(`${service} is restarting.`, async () => {
+    let output = "";
+    for (const node of all ? nodes.slice(0, 1) : nodes) {
+      output += (await command("restart", { service, node, all })).output;
+    }
+    return output || `${service} was restarted.`;
+  });
   /** @param {Member} m */
   const move = (m) => view.act(`${service} is moving to ${m.name}.`, async () =>
     (await command("move", { service, node: m.node })).output.split("\n").at(-1) ?? "");

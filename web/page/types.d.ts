@@ -64,10 +64,10 @@ interface Disk { dir: string; bytes: number; free_bytes: number }
 /** The report of web/health.go. */
 interface Health {
   findings: Finding[];
-  nodes: Record<number, { disks?: Disk[]; services: { name: string; active: string }[] | null }>;
+  nodes: Record<number, { disks?: Disk[]; services: { name: string; active: string; exited?: boolean }[] | null }>;
 }
 
-interface Target { service?: string; node?: number }
+interface Target { service?: string; node?: number; all?: boolean }
 
 /** What the sections get from the app. */
 interface View {

@@ -83,6 +83,17 @@ async function services() {
     await page.getByRole("dialog").getByText(text).waitFor();
     await press("Close");
   }
+
+  console.log("a restart reaches every instance");
+  sh("ssi service place nap every; systemctl stop nap");
+  await row("stopped on node1, node2, node3");
+  await press("Restart nap");
+  await press("Restart");
+  await row("running on node1, node2, node3");
+  sh("onnode 3 systemctl kill nap");
+  await page.getByRole("row", { name: /^nap .*exited on node3/ }).waitFor();
+  sh("systemctl start nap");
+  await page.getByText("Nothing is wrong").waitFor();
   await accessible(page);
   if (shots) await page.screenshot({ path: `${shots}/services.png`, fullPage: true });
 }
