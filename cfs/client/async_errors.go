@@ -87,26 +87,31 @@ func (c *Client) noteFileLoss(n *inode, reply *rpc.Reply) {
 }
 
 // takeCloseError returns the error that close has to report to o.
-func (l *asyncErrors) takeCloseError(o *openFile) unix.Errno {
-	if o.reported.close == l.errSeq {
+func (q *request) takeCloseError(n *inode, o *openFile) unix.Errno {
+	if o.reported.close == n.errSeq {
 		return 0
 	}
-	o.reported.close, l.unseen = l.errSeq, false
-	return l.err
+	if n.migrator == 0 || n.migrator != q.callerProcess() {
+		o.reported.close, n.unseen = n.errSeq, false
+	}
+	return n.err
+}
+
+// hasErrorFor reports whether fsync has an error to report to o, which is nil for a directory.
+func (l *asyncErrors) hasErrorFor(o *openFile) bool {
+	return l.unreported() || l.err != 0 && o != nil && o.reported.sync != l.errSeq
 }
 
 // takeSyncError returns the error that fsync has to report to o, which is nil for a directory. A resent request gets
 // its error again.
 func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
-	pending := n.reporter == 0 || n.reporter == q.Unique || o != nil && o.reported.sync != n.errSeq
-	if n.err == 0 || !pending {
+	if !n.hasErrorFor(o) && (n.err == 0 || n.reporter != q.Unique) {
 		return 0
 	}
 	n.reporter, n.unseen = q.Unique, false
 	q.saveErrors(n)
 	if o != nil {
-		o.reported = errorCursor{n.errSeq, n.errSeq}
-		q.saveCursor(o)
+		q.setCursor(o, n.errSeq)
 	}
 	return n.err
 }
@@ -114,6 +119,14 @@ func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
 func (c *Client) saveErrors(n *inode) {
 	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID}
 	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, saved))
+}
+
+func (c *Client) setCursor(o *openFile, seq uint32) {
+	if seq == 0 && o.reported.sync != 0 {
+		c.deleteState(keyCursor, o.handle, "")
+	}
+	o.reported = errorCursor{seq, seq}
+	c.saveCursor(o)
 }
 
 func (c *Client) saveCursor(o *openFile) {

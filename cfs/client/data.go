@@ -195,7 +195,8 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 		}
 	}
 	r := &rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags, Offset: n.lossID, Length: rpc.Confirms}
-	reply, e := q.call(r, nil)
+	stamp := q.clock
+	reply, e := q.call(r, func(*rpc.Reply) { n.synced = max(n.synced, stamp) })
 	if reply == nil || e == errRestart || e == errStopped { // a killed caller must not consume an error
 		return e
 	}

@@ -33,6 +33,10 @@
 // progress, the client reads /proc (kernel_threads.go, kernel_probe.go). Pages whose write has failed are dropped
 // (write_rejected.go).
 //
+// # Migration
+//
+// Root moves a process's locks (lock_migrate.go) and its unreported write errors (handover.go) by ioctl(2).
+//
 // # Passthrough
 //
 // The first open of a file may attach a backing file, which the kernel reads and writes directly (passthrough.go). The

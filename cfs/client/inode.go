@@ -76,6 +76,7 @@ type inode struct {
 	callState
 	mappingState
 	rejectedState
+	handoverState
 }
 
 func (n *inode) hasAttr() bool { return n.attr.Mode != 0 }

@@ -16,6 +16,9 @@ import (
 func (q *request) ioctl(n *inode) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
+	if o != nil && slices.Contains([]uint32{sys.CFSStartSync, sys.CFSFinishSync, sys.CFSSetWriteError}, in.Command) {
+		return q.handoverIoctl(o, in.Command)
+	}
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
 		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias}, in.Command) {
 		return unix.ENOTTY

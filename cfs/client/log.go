@@ -20,15 +20,16 @@ const (
 
 // changeLog holds this node's changes until they are on the server's disk.
 type changeLog struct {
-	log        *journal.Log
-	unstable   []*change // the changes in the log
-	answered   int       // length of the answered prefix of unstable
-	clock      uint64
-	stable     uint64
-	credit     uint64
-	creditUsed uint64             // total cost of the unanswered changes
-	syncing    bool               // a checkpoint has been requested
-	resent     map[uint64]*change // changes of an earlier process, by FUSE request ID
+	log           *journal.Log
+	unstable      []*change // the changes in the log
+	answered      int       // length of the answered prefix of unstable
+	clock         uint64
+	lastInherited uint64 // the stamp of the last change that an earlier process recorded
+	stable        uint64
+	credit        uint64
+	creditUsed    uint64             // total cost of the unanswered changes
+	syncing       bool               // a checkpoint has been requested
+	resent        map[uint64]*change // changes of an earlier process, by FUSE request ID
 }
 
 // change is a record of the log.
@@ -75,6 +76,9 @@ func (c *Client) loadLog() error {
 		}
 	}
 	delete(c.resent, 0)
+	if n := len(c.unstable); n > 0 {
+		c.lastInherited = c.unstable[n-1].stamp
+	}
 	return nil
 }
 
@@ -131,7 +135,9 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 	q.clock++
 	r.Tag = q.clock
 	if !r.Op.Names() {
-		q.getInode(r.File).withLocation(r)
+		n := q.getInode(r.File)
+		n.withLocation(r)
+		n.lastWrite = r.Tag
 	}
 	head := append(q.scratch[:0], make([]byte, recordHeaderSize)...)
 	if last {

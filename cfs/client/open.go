@@ -171,7 +171,7 @@ func (q *request) flush(n *inode) unix.Errno {
 		if e := q.awaitPurge(n); e != 0 {
 			return e
 		}
-		return n.takeCloseError(o)
+		return q.takeCloseError(n, o)
 	}
 	return 0
 }

@@ -13,7 +13,6 @@ import (
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/synchook"
-	"ssi/cfs/token"
 	"ssi/internal/fuse"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
@@ -121,23 +120,28 @@ func (c *Client) Syncfs(ctx context.Context) error {
 func (c *Client) collectPages(ctx context.Context) error {
 	writable := map[*inode]bool{}
 	for _, o := range c.opens {
-		if n := o.inode; n.exclusive() && (n.token == token.Write || n.lostPageDrops > 0) {
+		if n := o.inode; n.mayHaveDirtyPages() {
 			writable[n] = true
 		}
 	}
 	done := len(writable) == 0
 	c.goLocked(func() {
 		for n := range writable {
-			if n.wb != nil {
-				c.writeBack(n.wb)
-			} else if n.hasPages || n.revoking {
-				c.writeMapped(n)
-			}
+			c.collectPagesOf(n)
 		}
 		done = true
 		c.changed.wake()
 	})
 	return c.waitUntil(ctx, func() bool { return done })
+}
+
+// collectPagesOf is collectPages for one file. It releases Client.mu.
+func (c *Client) collectPagesOf(n *inode) {
+	if n.wb != nil {
+		c.writeBack(n.wb)
+	} else if n.hasPages || n.revoking {
+		c.writeMapped(n)
+	}
 }
 
 // writeMapped makes the kernel write the dirty pages of a file in the main mount. It uses fsync(2), which unlike an

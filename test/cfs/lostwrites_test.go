@@ -34,3 +34,26 @@ func TestLostWritesAreReported(t *testing.T) {
 	c.Script(leader, "clreg del /cfs-lost/"+writer.String())
 	c.WaitOutput(leader, "ssi status", "Nothing is wrong")
 }
+
+// A process that migrates after one of its writes has failed gets the error from fsync and close, and no other does.
+func TestFailedWriteMigrates(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(harness.LoopDevice(t, harness.EmptyDisk(t).Path), 2)
+	c.MountShared("rw")
+	// The writer's node does not know that the file has become immutable, so the write fails after it has returned.
+	const lose = evaluator + `chattr() { onnode -ln 2 sh -c "nsenter -m -t \$(pgrep -P 1 -xf 'ssi cfs') sh -c 'chattr $1 /run/ssi/cfs/*.disk/f'"; }
+rm -f /srv/d/f; evaluate 'f = os.open("/srv/d/f", os.O_WRONLY | os.O_CREAT); os.write(f, b"old"); os.fsync(f)'
+ask 1; chattr +i; ask 'os.write(f, b"lost")'; until ! sync /srv/d/f 2>/dev/null; do :; done; chattr -i
+`
+	for _, test := range []struct{ move, call, want string }{
+		{"migrate 3 $P", "c.fsync(f), c.fsync(f), c.close(f)", `-1, 0, 0`},
+		{"migrate 3 $P; migrate 2 $P; migrate 1 $P", "c.fsync(f), c.fsync(f)", `-1, 0`},
+		{"migrate 3 $P", "c.close(f),", `-1,`},
+		{"migrate --dry-run 3 $P", "c.close(f),", `-1,`},
+		{"ssi checkpoint -k $P img; wait 2>/dev/null; run ssi restart img", "c.fsync(f), c.fsync(f)", `-1, 0`},
+	} {
+		c.Expect(nil, lose+"{ "+test.move+"; } >/dev/null; ask 2; sync /srv/d/f; ask '"+test.call+"'; end",
+			`^1\n4\n2\n\(`+test.want+`\)\nstatus 0\n$`)
+	}
+}

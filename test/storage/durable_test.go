@@ -134,3 +134,26 @@ print(os.getpid(), "ready"); signal.sigwait([signal.SIGUSR1]); print("calling");
 	c.WaitJob(1, "sync")
 	harness.ExpectOnDisk(t, image, "small", "mapped")
 }
+
+// TestMigrationStoresWrites checks that a process leaves no unsynced data behind. If its last node died together with
+// the server, fsync on the next one would succeed without that data.
+func TestMigrationStoresWrites(t *testing.T) {
+	t.Parallel()
+	image := harness.EmptyDisk(t).Path
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(harness.LoopDevice(t, image), 2)
+	c.MountShared("rw")
+	// Each round has a short time between two of the server's periodic checkpoints.
+	for _, text := range []string{"first", "second"} {
+		c.StartJob(1, text, `/usr/bin/python3 -Sc 'import ctypes, os, signal
+ctypes.CDLL(None).syscall(0x5506, 2)
+os.write(os.open("/srv/d/file", os.O_WRONLY | os.O_CREAT), b"`+text+`")
+`+strings.Replace(storeMapped, "print(", "ctypes.CDLL(None).syscall(0x5506, 1); print(", 1)+"' "+text+" || true")
+		c.WaitOutput(1, "cat /run/"+text, "stored")
+		for _, name := range []string{"file", "small", "large"} {
+			harness.ExpectOnDisk(t, image, name, text)
+		}
+		c.Script(1, "read pid _ </run/"+text+"; kill $pid")
+		c.WaitJob(1, text)
+	}
+}

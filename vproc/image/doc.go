@@ -16,6 +16,7 @@
 //	huge.go       special cases for hugetlbfs memory, which is otherwise handled like unlinked files
 //	cfs.go        special cases for CFS files
 //	locks.go      locks on CFS files
+//	writes.go     unsynced and failed writes to CFS files
 //	shared.go     memory shared between nodes
 //
 // All calls must come from the thread that seized the process. The package has no goroutines; Commons has a lock.

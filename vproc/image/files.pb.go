@@ -46,7 +46,8 @@ type Inode struct {
 	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"`                   // by an inotify
 	Object        string                 `protobuf:"bytes,18,opt,name=object,proto3" json:"object,omitempty"`                      // of memory that nodes share, and its home: see shared.go
 	Home          uint32                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`
-	Alias         string                 `protobuf:"bytes,20,opt,name=alias,proto3" json:"alias,omitempty"` // another path of an open file of /dev/shm
+	Alias         string                 `protobuf:"bytes,20,opt,name=alias,proto3" json:"alias,omitempty"`                              // another path of an open file of /dev/shm
+	WriteError    uint32                 `protobuf:"varint,21,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // an errno that the process has yet to get: see writes.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -219,6 +220,13 @@ func (x *Inode) GetAlias() string {
 		return x.Alias
 	}
 	return ""
+}
+
+func (x *Inode) GetWriteError() uint32 {
+	if x != nil {
+		return x.WriteError
+	}
+	return 0
 }
 
 // File is an open file description.
@@ -519,7 +527,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xea\x03\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\x8b\x04\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -541,7 +549,9 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\awatched\x18\x0e \x01(\bR\awatched\x12\x16\n" +
 	"\x06object\x18\x12 \x01(\tR\x06object\x12\x12\n" +
 	"\x04home\x18\x13 \x01(\rR\x04home\x12\x14\n" +
-	"\x05alias\x18\x14 \x01(\tR\x05alias\"\x84\x04\n" +
+	"\x05alias\x18\x14 \x01(\tR\x05alias\x12\x1f\n" +
+	"\vwrite_error\x18\x15 \x01(\rR\n" +
+	"writeError\"\x84\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +

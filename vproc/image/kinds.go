@@ -39,7 +39,7 @@ func kinds() []kind {
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
-		{"file", 0, isFile, describeFile, reopenFile, nil},
+		{"file", 0, isFile, describeFile, reopenFile, finishFile},
 		// What others find a file to be:
 		{kindCommon, 0, nil, nil, reopenCommon, nil},
 		{KindStream, 0, nil, nil, reopenStream, nil},
@@ -145,7 +145,13 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	if f.Inode, err = s.takeInode(f.path(), f.mode() != unix.O_RDONLY); err != nil {
 		return err
 	}
-	if in := s.Inodes[f.Inode-1]; in.Unlinked {
+	in := s.Inodes[f.Inode-1]
+	if f.Flags&unix.O_PATH == 0 {
+		if err := s.startSync(in, f.own, func() (int, error) { return s.copyOf(f) }); err != nil {
+			return err
+		}
+	}
+	if in.Unlinked {
 		return s.checkUnshared(f.Inode)
 	}
 	return nil

@@ -267,7 +267,10 @@ func (r *Restorer) mapAreas(b *inject.Batch) error {
 		}
 		if a.Inode != 0 {
 			if _, open := files[u]; !open {
-				if files[u], err = r.reopen(u.inode, u.mode); err != nil {
+				if files[u], err = r.reopen(u.inode, u.mode); err == nil {
+					err = restoreWriteError(r.Inodes[u.inode-1], files[u]) // for msync(2)
+				}
+				if err != nil {
 					return err
 				}
 			}

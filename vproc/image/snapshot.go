@@ -28,6 +28,7 @@ type Snapshot struct {
 	numbers  map[[2]uint64]uint32 // of these, by device and inode
 	cfs      map[uint64]bool      // see CFSDevices
 	ownLocks map[uint64]bool      // see LockingDevices
+	syncs    []pendingSync
 	openFiles
 	leavingLocks
 	leases  leases
@@ -83,6 +84,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	for _, step := range []func() error{
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
 		func() error { return lockholder.CheckNow(p.PID) }, s.findCFS, s.takeFiles, s.takeAreas, s.countHugePages,
+		s.syncMapped, s.finishSyncs, // before the timers and signals, which change during the wait
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals,
 		p.Tidy,
