@@ -21,7 +21,7 @@ APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux gr
 	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils python3-lmdb
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
-	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra
+	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra dmsetup
 # The web view, metrics and signatures; npm, unless there is one.
 APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -v npm),,npm)
 # The databases of the data-safety tests.

@@ -6,8 +6,9 @@
 // epochs. A machine that was frozen and then continues therefore cannot take the disk back. The disk has a reservation
 // holder at all times from its first epoch to its last.
 //
-//	reserve.go   keys and command sequences
-//	device.go    the system calls that issue the commands
+//	reserve.go     keys and command sequences
+//	multipath.go   the commands for a disk with several paths
+//	device.go      the system calls that issue the commands
 //
 // The package has no goroutines or locks. A command is subject only to the driver's timeout and is attempted up to
 // maxTries times.

@@ -72,10 +72,21 @@ func (k Keys) Claim(d Disk) error {
 // Take reserves a disk for a tenure. When it succeeds, those from since on have lost it, and no write of theirs is
 // carried out any more.
 func (k Keys) Take(d Disk, since, tenure uint32) error {
-	if err := d.Do(Command{Op: Replace, Key: k.Of(tenure)}); err != nil {
+	err := d.Do(Command{Op: Replace, Key: k.Of(tenure)})
+	if errors.Is(err, ErrConflict) {
+		// On NVMe, Linux replaces a key only if Old is nonzero, and otherwise registers a new host (nvme_pr_register).
+		// This machine is still registered from an earlier tenure. The value of Old is ignored.
+		err = d.Do(Command{Op: Replace, Key: k.Of(tenure), Old: k.Of(since)})
+	}
+	if err != nil {
 		return fmt.Errorf("register: %w", err)
 	}
 	return k.hold(d, since, tenure)
+}
+
+// Confirm returns ErrConflict unless a path is registered for a tenure. It changes nothing.
+func (k Keys) Confirm(path Disk, tenure uint32) error {
+	return path.Do(Command{Op: Register, Key: k.Of(tenure), Old: k.Of(tenure)})
 }
 
 func (k Keys) hold(d Disk, since, tenure uint32) (err error) {

@@ -200,3 +200,18 @@ func initiators(t *testing.T, n int) (all []machine) {
 	}
 	return all
 }
+
+// nvme is a disk as Linux drives an NVMe namespace: a command without an old key cannot replace a registration.
+type nvme struct{ simulated }
+
+func (d nvme) Do(c reserve.Command) error {
+	if own := d.unit.Key(d.number); c.Op == reserve.Replace && (c.Old == 0) != (own == 0) && own != c.Key {
+		return reserve.ErrConflict
+	}
+	return d.simulated.Do(c)
+}
+
+func TestTenuresOnNVMe(t *testing.T) {
+	u := &reservetest.Unit{}
+	tenures(t, []machine{nvme{simulated{u, 1}}, nvme{simulated{u, 2}}, nvme{simulated{u, 3}}})
+}

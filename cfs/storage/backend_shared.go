@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"ssi/cfs/cfsd"
 	"ssi/cfs/mounts"
@@ -18,15 +19,22 @@ import (
 
 // sharedBackend stores a file system on a disk that several nodes reach. It fences with persistent reservations; see
 // package reserve.
-type sharedBackend struct{ cluster *cluster.Cluster }
+type sharedBackend struct {
+	cluster *cluster.Cluster
+	paths   *pathWatch
+}
 
 func (sharedBackend) initialDevice(_ context.Context, table api.Storage) (string, error) {
 	return filepath.EvalSymlinks(table.Devices[0])
 }
 
+// serial makes the only check of volumes. One that e6d5524d has reserved must remain available.
 func (sharedBackend) serial(_, device string) (string, error) {
-	_, serial, err := unitOf(device)
-	return serial, err
+	dir, err := blockDirOf(device)
+	if err != nil {
+		return "", err
+	}
+	return dir.serial(), dir.checkExclusive()
 }
 
 func (s sharedBackend) claim(_ context.Context, info api.MountInfo, device string) error {
@@ -47,9 +55,32 @@ func (sharedBackend) find(_ context.Context, info api.MountInfo, unused bool) (s
 }
 
 func (s sharedBackend) fence(_ context.Context, info api.MountInfo, device string) error {
-	return s.reserve(info.Shared, device, func(k reserve.Keys, d reserve.Disk) error {
-		return k.Take(d, info.Shared.Since, info.Shared.Tenure)
-	})
+	return s.reserve(info.Shared, device, func(k reserve.Keys, d reserve.Disk) error { return takeDisk(k, d, info) })
+}
+
+// takeDisk starts the epoch of info.Node. If that node already has the registration of another, the disk takes them for
+// one machine, and would let both write.
+func takeDisk(k reserve.Keys, d reserve.Disk, info api.MountInfo) error {
+	for i, other := range strings.Fields(info.Shared.Claimants) {
+		if other != info.Node.String() && k.Confirm(d, info.Shared.Since+uint32(i)) == nil {
+			return fmt.Errorf("nodes %s and %d have the same iSCSI name or NVMe host ID, so neither can be fenced; "+
+				"change /etc/iscsi/initiatorname.iscsi or /etc/nvme/host* on one", other, info.Node)
+		}
+	}
+	return k.Take(d, info.Shared.Since, info.Shared.Tenure)
+}
+
+// unregisteredPath returns a path of a served disk over which this node cannot write, or "".
+func (s sharedBackend) unregisteredPath(info api.MountInfo) string {
+	dir, err := blockDirOf(filepath.Join(mounts.DeviceDir, info.Source))
+	if err != nil { // the server notices that the disk is gone
+		return ""
+	}
+	return s.paths.findUnregistered(dir, s.keys(info.Shared), info.Shared.Tenure, time.Now())
+}
+
+func (s sharedBackend) keys(disk api.SharedDisk) reserve.Keys {
+	return reserve.KeysOf(s.cluster.Identity().ID, disk.UUID)
 }
 
 // yield keeps the reservation, because a delayed node could take an unreserved disk.
@@ -71,11 +102,11 @@ func (s sharedBackend) unreserve(m cfsd.Mount) error {
 
 // reserve calls do to send reservation commands to the disk that contains device.
 func (s sharedBackend) reserve(disk api.SharedDisk, device string, do func(reserve.Keys, reserve.Disk) error) error {
-	unit, _, err := unitOf(device)
+	target, unit, err := unitOf(device)
 	if err != nil {
 		return err
 	}
-	switch err = do(reserve.KeysOf(s.cluster.Identity().ID, disk.UUID), reserve.Device(unit)); {
+	switch err = do(s.keys(disk), target); {
 	case errors.Is(err, reserve.ErrHeld):
 		return fmt.Errorf("%s: %w; `sg_persist -r %[1]s` or `nvme resv-report %[1]s` shows the key", unit, err)
 	case errors.Is(err, reserve.ErrUnsupported):
@@ -86,37 +117,12 @@ func (s sharedBackend) reserve(disk api.SharedDisk, device string, do func(reser
 	return nil
 }
 
-// unitOf returns the whole disk that contains device, which is the unit of reservation, and its WWID if it has one.
-// A disk with other partitions is returned together with an error.
-func unitOf(device string) (unit, serial string, err error) {
-	number, err := mounts.BlockDeviceNumber(device)
+// unitOf returns the whole disk that contains device, which is the unit of reservation, and its name.
+func unitOf(device string) (_ reserve.Disk, name string, err error) {
+	dir, err := blockDirOf(device)
 	if err != nil {
-		return "", "", err
+		return nil, "", err
 	}
-	dir, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
-	if err != nil {
-		return "", "", err
-	}
-	return unitAt(dir, device)
-}
-
-// unitAt is unitOf for a device whose sysfs directory is dir.
-func unitAt(dir, device string) (unit, serial string, err error) {
-	unit = device
-	if _, missing := os.Stat(filepath.Join(dir, "partition")); missing == nil {
-		dir = filepath.Dir(dir)
-		unit = filepath.Join("/dev", filepath.Base(dir))
-		if all, _ := filepath.Glob(filepath.Join(dir, "*", "partition")); len(all) > 1 { // the pattern is valid
-			err = fmt.Errorf("%s has other partitions, but a reservation covers the whole disk", unit)
-		}
-	}
-	for _, pattern := range []string{"wwid", "device/wwid", "slaves/*/wwid", "slaves/*/device/wwid"} {
-		files, _ := filepath.Glob(filepath.Join(dir, pattern))
-		for _, file := range files {
-			if text, missing := os.ReadFile(file); missing == nil { // fails if the device has no WWID
-				return unit, strings.Join(strings.Fields(string(text)), " "), err
-			}
-		}
-	}
-	return unit, "", err
+	disk, name := dir.reservable(device)
+	return disk, name, dir.checkOnlyPartition()
 }

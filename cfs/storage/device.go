@@ -64,7 +64,7 @@ func candidates(disk api.SharedDisk) ([]string, error) {
 		if err != nil || len(holders) > 0 || slices.Contains(numbers, number) {
 			continue
 		}
-		if _, serial, _ := unitOf(device); !disk.Reserved() || serial == disk.Serial { // fencing reports errors
+		if dir, err := blockDirOf(device); !disk.Reserved() || err == nil && dir.serial() == disk.Serial {
 			found, numbers = append(found, device), append(numbers, number)
 		}
 	}

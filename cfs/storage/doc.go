@@ -18,8 +18,8 @@
 // cfs daemon, one that watches the served disks, and one that waits for a shutdown. RunMirrors runs two goroutines per
 // leg, one of which watches its disk. Both wait for their goroutines, except for a probe of a hung disk.
 //
-// Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu is a leaf
-// lock.
+// Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu and
+// pathWatch.mu are leaf locks.
 //
 // # Limits
 //

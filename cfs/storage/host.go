@@ -159,6 +159,17 @@ func (h *diskHost) hasData(info api.MountInfo, n id.Node) bool {
 	return h.backends.forDisk(info).hasData(info, n)
 }
 
+func (h *diskHost) hasUnregisteredPath(info api.MountInfo) bool {
+	if info.Shared.Mirrored() {
+		return false
+	}
+	path := h.backends.shared.unregisteredPath(info)
+	if path != "" {
+		h.log.Info("mounting a disk again to register a new path", "op", "takeover", "dir", info.Dir, "path", path)
+	}
+	return path != ""
+}
+
 func (h *diskHost) describe(ctx context.Context, info api.MountInfo) (api.SharedDisk, error) {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()

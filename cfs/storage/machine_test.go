@@ -31,7 +31,7 @@ func inside() vmtest.Inside {
 	return vmtest.Inside{Test: "TestMachineHungLeg", Modules: []string{"drbd", "loop", "ext4"}, Env: "SSI_TEST_LEGS"}
 }
 
-func TestMain(m *testing.M) { inside().Main(m) }
+func TestMain(m *testing.M) { inside().Main(m, insideMultipath()) }
 
 // localLeg is a legMachine without a cluster or a cfs daemon. Both legs are in one kernel.
 type localLeg struct {

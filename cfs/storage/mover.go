@@ -33,6 +33,8 @@ type moverHost interface {
 	servers(info api.MountInfo) []id.Node
 	// describe returns what another node needs to mount a disk that this node serves.
 	describe(ctx context.Context, info api.MountInfo) (api.SharedDisk, error)
+	// hasUnregisteredPath reports whether a reserved disk that this node serves has gained a path; see pathWatch.
+	hasUnregisteredPath(info api.MountInfo) bool
 	// The remaining methods call the disk's backend.
 	hasData(info api.MountInfo, n id.Node) bool
 	claim(ctx context.Context, info api.MountInfo) error

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"ssi/cfs/cfsd"
@@ -21,6 +22,8 @@ const (
 	successorDelay = 3 * time.Second
 	// retryDelay is the delay after this node has failed to reserve or take over a disk.
 	retryDelay = 10 * time.Second
+	// maxClaimants limits api.SharedDisk.Claimants while every takeover fails.
+	maxClaimants = 64
 )
 
 // failure is an error with a disk, and the earliest time for a retry.
@@ -77,7 +80,7 @@ func (m *mover) shouldTakeOver(info api.MountInfo) bool {
 	case m.isTarget(info):
 		return true
 	case info.Node == m.self && info.Move.Step == "":
-		return info.Shared.Since != info.Shared.Tenure || !m.host.serves(info)
+		return info.Shared.Since != info.Shared.Tenure || !m.host.serves(info) || m.host.hasUnregisteredPath(info)
 	case !dead:
 		return false
 	}
@@ -151,6 +154,7 @@ func (m *mover) takeOver(ctx context.Context, info api.MountInfo) error {
 	}
 	next.Node, next.Move.Step = m.self, api.MoveTaken
 	next.Shared.Tenure++
+	next.Shared.Claimants = addClaimant(info.Shared, next.Move.From, m.self)
 	var device string
 	err := m.host.release(ctx, info) // the disk may still be mounted from an earlier epoch
 	if err == nil {
@@ -171,6 +175,17 @@ func (m *mover) takeOver(ctx context.Context, info api.MountInfo) error {
 		return errors.Join(m.recordFailure(info, format, err), m.host.release(ctx, next), m.fail(ctx, next, err))
 	}
 	done := next
-	done.Move.Step, done.Shared.Since = "", next.Shared.Tenure
+	done.Move.Step, done.Shared.Since, done.Shared.Claimants = "", next.Shared.Tenure, ""
 	return m.host.write(ctx, next, done)
+}
+
+// addClaimant returns the claimants of a disk after node n has begun the next epoch.
+func addClaimant(disk api.SharedDisk, server, n id.Node) string {
+	if disk.Since == disk.Tenure {
+		disk.Claimants = server.String()
+	}
+	if count := len(strings.Fields(disk.Claimants)); count != int(disk.Tenure-disk.Since+1) || count == maxClaimants {
+		return disk.Claimants
+	}
+	return disk.Claimants + " " + n.String()
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +12,6 @@ import (
 	"ssi/cfs/reserve/reservetest"
 	"ssi/internal/api"
 	"ssi/internal/id"
-	"ssi/internal/testkit"
 )
 
 const simulatedKeys = reserve.Keys(7 << 32)
@@ -25,13 +22,14 @@ type takeoverNode struct {
 	*moveNode
 	unit    *reservetest.Unit
 	all     *[]*takeoverNode
+	host    int  // the machine as which the disk knows it
 	off     bool // permanently powered off
 	blind   bool // alive, but permanently cut off from the disk
 	mounts  *int // number of mounts by all nodes
 	mountOf int  // sequence number of this node's mount
 }
 
-func (n *takeoverNode) writes() bool { return n.mounted && n.unit.Writes(int(n.mover.self)) }
+func (n *takeoverNode) writes() bool { return n.mounted && n.unit.Writes(n.host) }
 
 // check fails the test if a node can write through a mount other than the latest.
 func (n *takeoverNode) check() {
@@ -49,7 +47,7 @@ func (n *takeoverNode) Do(c reserve.Command) error {
 	if n.blind {
 		return errors.New("no path")
 	}
-	err := n.unit.Do(int(n.mover.self), c)
+	err := n.unit.Do(n.host, c)
 	n.check()
 	return errors.Join(err, n.pause())
 }
@@ -60,6 +58,8 @@ func (n *takeoverNode) servers(api.MountInfo) []id.Node { return []id.Node{1, 2,
 
 func (n *takeoverNode) hasData(api.MountInfo, id.Node) bool { return true }
 
+func (n *takeoverNode) hasUnregisteredPath(api.MountInfo) bool { return n.chance(10) }
+
 func (n *takeoverNode) claim(context.Context, api.MountInfo) error { return simulatedKeys.Claim(n) }
 
 func (n *takeoverNode) describe(context.Context, api.MountInfo) (api.SharedDisk, error) {
@@ -67,7 +67,7 @@ func (n *takeoverNode) describe(context.Context, api.MountInfo) (api.SharedDisk,
 }
 
 func (n *takeoverNode) fence(_ context.Context, info api.MountInfo, _ string) error {
-	return simulatedKeys.Take(n, info.Shared.Since, info.Shared.Tenure)
+	return takeDisk(simulatedKeys, n, info)
 }
 
 func (n *takeoverNode) serve(context.Context, api.MountInfo, string) error {
@@ -75,7 +75,7 @@ func (n *takeoverNode) serve(context.Context, api.MountInfo, string) error {
 		return err
 	}
 	if !n.mounted {
-		if !n.unit.Writes(int(n.mover.self)) {
+		if !n.unit.Writes(n.host) {
 			return errors.New("the journal cannot be replayed")
 		}
 		*n.mounts++
@@ -89,21 +89,52 @@ func (n *takeoverNode) serve(context.Context, api.MountInfo, string) error {
 	return n.pause()
 }
 
+// simulateTakeovers sets up three nodes, which the disk knows as hosts.
+func simulateTakeovers(t *testing.T, seed uint64, hosts ...int) (*simulation, []*takeoverNode, *reservetest.Unit) {
+	w := &simulation{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)),
+		log: []api.MountInfo{{Node: 1, Shared: api.SharedDisk{UUID: "u"}}}}
+	var all []*takeoverNode
+	unit, mounts := &reservetest.Unit{}, 0
+	for self := id.Node(1); self <= 3; self++ {
+		n := &takeoverNode{moveNode: &moveNode{simulation: w, mounted: self == 1, planned: self == 1}, unit: unit, all: &all, mounts: &mounts,
+			host: hosts[self-1]}
+		n.mover = newMover(self, n, func() time.Time { return w.clock })
+		w.nodes, all = append(w.nodes, n.moveNode), append(all, n)
+	}
+	w.asks = func() bool { return w.last().Shared.Reserved() }
+	return w, all, unit
+}
+
+// Nodes that the disk cannot tell apart do not take it from each other. Its server still can after a reboot.
+func TestTakeoverWithOneIdentity(t *testing.T) {
+	for seed := range uint64(50) {
+		w, all, _ := simulateTakeovers(t, seed, 1, 1, 1)
+		w.asks = func() bool { return false }
+		run := func() {
+			for range 200 {
+				w.step()
+			}
+		}
+		run()
+		for round := range 2 {
+			all[0].off, all[0].acting = true, true
+			if run(); *all[0].mounts != round || !strings.Contains(w.last().Move.Error, "the same iSCSI name or NVMe host ID") {
+				t.Fatalf("seed %d: %d mounts, and %+v", seed, *all[0].mounts, w.last())
+			}
+			all[0].off, all[0].acting, all[0].mounted, all[0].planned = false, false, false, false
+			if run(); w.last().Node != 1 || !all[0].writes() {
+				t.Fatalf("seed %d: the server has returned: %+v", seed, w.last())
+			}
+		}
+	}
+}
+
 // Only the latest mount of a disk can write, even if nodes are wrongly declared dead. Once the faults stop, another
 // node takes over from a server that is powered off or loses the disk.
 func TestTakeoverSimulation(t *testing.T) {
 	epochs := uint32(0)
 	for seed := range uint64(2000) {
-		w := &simulation{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)),
-			log: []api.MountInfo{{Node: 1, Shared: api.SharedDisk{UUID: "u"}}}}
-		var all []*takeoverNode
-		unit, mounts := &reservetest.Unit{}, 0
-		for self := id.Node(1); self <= 3; self++ {
-			n := &takeoverNode{moveNode: &moveNode{simulation: w, mounted: self == 1, planned: self == 1}, unit: unit, all: &all, mounts: &mounts}
-			n.mover = newMover(self, n, func() time.Time { return w.clock })
-			w.nodes, all = append(w.nodes, n.moveNode), append(all, n)
-		}
-		w.asks = func() bool { return w.last().Shared.Reserved() }
+		w, all, unit := simulateTakeovers(t, seed, 1, 2, 3)
 		for i := range 600 {
 			if w.faulty = i < 250; i == 400 {
 				victim := all[w.last().Node-1]
@@ -124,23 +155,5 @@ func TestTakeoverSimulation(t *testing.T) {
 	}
 	if epochs < 20000 {
 		t.Errorf("only %d epochs were begun", epochs)
-	}
-}
-
-func TestUnitOfADevice(t *testing.T) {
-	sys := t.TempDir()
-	for path, text := range map[string]string{
-		"sda/device/wwid": "naa.1\n", "sda/sda1/partition": "1", "sdb/sdb1/partition": "1", "sdb/sdb2/partition": "2",
-		"nvme0n1/wwid": "eui.2\n", "dm-0/slaves/sdc/device/wwid": "t10.A   B\n", "loop0/size": "1",
-	} {
-		testkit.Must(t, os.MkdirAll(filepath.Dir(filepath.Join(sys, path)), 0o700))
-		testkit.Must(t, os.WriteFile(filepath.Join(sys, path), []byte(text), 0o600))
-	}
-	for dir, want := range map[string]string{"sda": "/dev/x naa.1", "sda/sda1": "/dev/sda naa.1", "nvme0n1": "/dev/x eui.2",
-		"dm-0": "/dev/x t10.A B", "loop0": "/dev/x ", "sdb/sdb2": "/dev/sdb has other partitions"} {
-		unit, serial, err := unitAt(filepath.Join(sys, dir), "/dev/x")
-		if got := unit + " " + serial; err == nil && got != want || err != nil && !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%s: %q, %v; want %q", dir, got, err, want)
-		}
 	}
 }

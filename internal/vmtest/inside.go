@@ -21,12 +21,22 @@ type Inside struct {
 	Test    string   // the name of the function
 	Modules []string // that it needs
 	Env     string   // a variable that is set there
+	// Equip, if set, adds devices to the machine. It may start one more machine.
+	Equip func(*Net, *vm.Spec)
 }
 
-// Main is the TestMain of the package.
-func (i Inside) Main(m *testing.M) {
+// insideEnv names the test on the kernel's command line, which passes it to init.
+const insideEnv = "SSI_TEST_INSIDE"
+
+// Main is the TestMain of the package. others are its further tests of this kind.
+func (i Inside) Main(m *testing.M, others ...Inside) {
 	if os.Getpid() != 1 || os.Args[0] != "/init" {
 		os.Exit(m.Run())
+	}
+	for _, other := range others {
+		if other.Test == os.Getenv(insideEnv) {
+			i = other
+		}
 	}
 	status, err := i.init()
 	fmt.Printf("INIT: the tests ended with status %d, %v\n", status, err)
@@ -73,7 +83,11 @@ func (i Inside) init() (int, error) {
 // modules, those of tree: netboot/initramfs, whose tests use this package.
 func (i Inside) Run(t *testing.T, initramfs func(binary, tree string, modules []string, image string) error) {
 	t.Helper()
-	n := New(t, 1)
+	machines := 1
+	if i.Equip != nil {
+		machines++
+	}
+	n := New(t, machines)
 	kernel := CloudKernel(t)
 	dir := t.TempDir()
 	binary, image := filepath.Join(dir, "inside.test"), filepath.Join(dir, "initrd")
@@ -85,8 +99,12 @@ func (i Inside) Run(t *testing.T, initramfs func(binary, tree string, modules []
 	if err := initramfs(binary, kernel.Modules, i.Modules, image); err != nil {
 		t.Fatal(err)
 	}
-	m := n.Machine(vm.Spec{Name: "inside", Kernel: kernel.ELF, Initrd: image,
-		Append: "console=ttyS0 panic=-1 quiet loglevel=4"})
+	spec := vm.Spec{Name: "inside", Kernel: kernel.ELF, Initrd: image,
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + i.Test}
+	if i.Equip != nil {
+		i.Equip(n, &spec)
+	}
+	m := n.Machine(spec)
 	m.Start()
 	end := m.Say(`(?s)(.*)INIT: the tests ended with (.*?)\n`)
 	// One that is skipped or not found succeeds, too.

@@ -101,10 +101,14 @@ func targetImage(ctx context.Context, dir string, kernel Kernel) (string, error)
 
 // Attach gives a machine the disk, by virtio-scsi. QEMU passes each command on, as an initiator that has the name of
 // the machine.
-func (t *Target) Attach(s *vm.Spec) {
-	s.Extra = append(s.Extra, "-blockdev", "driver=iscsi,node-name=lun,transport=tcp,lun=0,portal="+t.portal+
-		",target="+iqn+"target,initiator-name="+iqn+s.Name,
-		"-device", "virtio-scsi-pci,id=san", "-device", "scsi-block,bus=san.0,drive=lun,werror=report")
+func (t *Target) Attach(s *vm.Spec) { t.AttachAs(s, s.Name) }
+
+// AttachAs is Attach for an initiator of another name. Each call adds a path to the disk.
+func (t *Target) AttachAs(s *vm.Spec, name string) {
+	lun, adapter := "lun-"+name, "san-"+name
+	s.Extra = append(s.Extra, "-blockdev", "driver=iscsi,node-name="+lun+",transport=tcp,lun=0,portal="+t.portal+
+		",target="+iqn+"target,initiator-name="+iqn+name, "-device", "virtio-scsi-pci,id="+adapter,
+		"-device", "scsi-block,bus="+adapter+".0,drive="+lun+",werror=report")
 }
 
 // Reservation is the names of the machine that holds the disk, if one does, and of all that are registered.

@@ -1,0 +1,62 @@
+package storage
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"ssi/cfs/reserve"
+)
+
+// pathWatch finds the paths of served multipath disks that are not registered, because they were added or repaired
+// after the epoch began. The disk rejects writes over them.
+//
+// The server must not simply register such a path: if it had been fenced meanwhile, its mount could write again. It
+// starts a new epoch instead.
+type pathWatch struct {
+	mu    sync.Mutex
+	disks map[reserve.Keys]*watchedDisk
+}
+
+// watchedDisk is used only by the mover of its disk.
+type watchedDisk struct {
+	tenure     uint32
+	registered map[blockDir]bool // the paths that were found registered in that epoch
+	next       time.Time         // limits the epochs that a path causes if it cannot be registered
+}
+
+func (w *pathWatch) disk(keys reserve.Keys) *watchedDisk {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.disks == nil {
+		w.disks = map[reserve.Keys]*watchedDisk{}
+	}
+	if w.disks[keys] == nil {
+		w.disks[keys] = &watchedDisk{}
+	}
+	return w.disks[keys]
+}
+
+// findUnregistered returns a working path of a device that lacks the epoch's registration, or "".
+func (w *pathWatch) findUnregistered(dir blockDir, keys reserve.Keys, tenure uint32, now time.Time) string {
+	d := w.disk(keys)
+	if !dir.onMultipath() || now.Before(d.next) {
+		return ""
+	}
+	known := d.registered
+	if d.tenure != tenure {
+		known = nil
+	}
+	d.tenure, d.registered = tenure, map[blockDir]bool{} // a path that returns is checked again
+	for _, path := range dir.paths() {
+		var err error
+		if !known[path] {
+			err = keys.Confirm(reserve.Device(path.device()), tenure)
+		}
+		if d.registered[path] = err == nil; errors.Is(err, reserve.ErrConflict) {
+			d.next = now.Add(retryDelay)
+			return path.device()
+		}
+	}
+	return ""
+}
