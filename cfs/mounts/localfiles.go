@@ -237,7 +237,8 @@ func MountServerPaths(n id.Node, extra []string) error {
 		unix.Stat(OwnDir, &self)); err == nil && above.Ino == self.Ino {
 		return nil
 	}
-	return errors.Join(mountOwnDir("/", n), BindServerPaths("/", n, extra))
+	return errors.Join(mountOwnDir("/", n), identitySetup{root: "/", node: n}.run(extra),
+		BindServerPaths("/", n, extra))
 }
 
 // LinkOwnDir fills the directory underneath the OwnDir mount with links to the files of node n, whose disk holds the

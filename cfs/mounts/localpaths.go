@@ -145,6 +145,9 @@ func MountLocalPaths(dir string, n id.Node, own string, extra ...string) error {
 	if err := mountOwnDir(dir, n); err != nil {
 		return fmt.Errorf("set up node-local files: %w", err)
 	}
+	if err := (identitySetup{dir, n, own}).run(extra); err != nil {
+		return err
+	}
 	nodeDir := filepath.Join(dir, NodesDir, n.String())
 	for kind, path := range eachLocalPath(extra) {
 		if err := mountLocalPath(root, dir, nodeDir, own, kind, path); err != nil {
