@@ -71,6 +71,23 @@ fi
 exec /lib/systemd/system-generators/systemd-fstab-generator "$@"
 `
 
+// hardwareGenerator lets the services that look after the machine's hardware run, although systemd takes itself for the
+// init of a container. An empty condition removes all conditions, so it repeats the others. It is a format for the
+// directory of the distribution's units.
+const hardwareGenerator = `#!/bin/sh
+for unit in multipathd.service multipathd.socket fstrim.service fstrim.timer irqbalance.service \
+	smartmontools.service smartd.service; do
+	file=%s/$unit
+	[ ! -L "$file" ] && [ ! -e "/etc/systemd/system/$unit" ] && grep -qs ^ConditionVirtualization= "$file" || continue
+	mkdir -p "$1/$unit.d"
+	{
+		printf '[Unit]\nConditionVirtualization=\n'
+		sed -n -e '/^ConditionVirtualization=!container$/d' \
+			-e 's/^ConditionVirtualization=no$/ConditionCPUFeature=!hypervisor/' -e /^Condition/p "$file"
+	} >"$1/$unit.d/00-ssi.conf"
+done
+`
+
 // masked is the units that ssi takes the place of.
 func masked() []string {
 	return []string{
@@ -107,6 +124,10 @@ func prepareRun(exe, root string) error {
 		write(units+"/lvmlockd.service.d/ssi.conf", "[Service]\n"+stopSoon, 0o644),
 		write(units+"/rescue.service", noShellUnit, 0o644),
 		writeGenerator(generators, exe, root), keepLinks())
+	if keeper.OnMachine() {
+		err = errors.Join(err,
+			write(generators+"/ssi-hardware", fmt.Sprintf(hardwareGenerator, "/lib/systemd/system"), 0o755))
+	}
 	names := masked()
 	if root != RootOwn { // the kernel has one NFS server, and other nodes live on what that gives them
 		// systemd cannot load an unmasked alias of a masked unit, and the package could then not be removed.
