@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -41,7 +42,7 @@ type Spec struct {
 	Name   string // a-z, 0-9, '-': at most 24 characters
 	Memory int    // MiB; 0 is 256
 	CPUs   int    // 0 is 1
-	CPU    string // QEMU's name of the model; "" is qemu64, the oldest there is
+	CPU    string // QEMU's name of the model, and ",-FEATURE" for each to omit; "" is qemu64, the oldest there is
 
 	Firmware Firmware
 	Boot     Boot
@@ -102,7 +103,7 @@ func (s Spec) check() (Spec, error) {
 	say(s.Memory >= MinMemory && s.Memory <= MaxMemory, "memory %d MiB is not between %d and %d", s.Memory,
 		MinMemory, MaxMemory)
 	say(s.CPUs >= 1 && s.CPUs <= MaxCPUs, "%d CPUs are not between 1 and %d", s.CPUs, MaxCPUs)
-	say(validModel(s.CPU), "%q is not a CPU model", s.CPU)
+	say(validCPU(s.CPU), "%q is not a CPU model", s.CPU)
 	say(s.Firmware == BIOS || s.Firmware == UEFI, "unknown firmware %d", s.Firmware)
 	switch s.Boot {
 	case BootKernel:
@@ -160,4 +161,9 @@ func validName(s string) bool {
 func validModel(s string) bool {
 	ok, err := regexp.MatchString(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`, s)
 	return ok && err == nil
+}
+
+// validCPU allows a model without some of its features.
+func validCPU(s string) bool {
+	return !slices.ContainsFunc(strings.Split(s, ",-"), func(word string) bool { return !validModel(word) })
 }

@@ -69,7 +69,7 @@ func (i Inside) init() (int, error) {
 		}
 	}
 	tests := exec.Command("/proc/self/exe", "-test.run=^"+i.Test+"$", "-test.v")
-	tests.Env = []string{i.Env + "=1"}
+	tests.Env = append(os.Environ(), i.Env+"=1") // with the variables of the kernel's command line
 	tests.Stdout, tests.Stderr = os.Stdout, os.Stdout
 	err = tests.Run()
 	var exit *exec.ExitError

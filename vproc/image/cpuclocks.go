@@ -6,14 +6,12 @@ import (
 	"debug/elf"
 	"encoding/binary"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
-	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
 
@@ -184,15 +182,4 @@ func (r *Restorer) setCPUClocks(were []time.Duration) error {
 		}
 	})
 	return nil
-}
-
-// ownVdso is that of this process.
-func ownVdso() ([]byte, error) {
-	areas, err := areasOf(os.Getpid(), "maps")
-	i := slices.IndexFunc(areas, func(a area) bool { return a.Kernels == "[vdso]" })
-	if i < 0 {
-		return nil, err
-	}
-	text := make([]byte, areas[i].size())
-	return text[:sys.ReadMemory(os.Getpid(), areas[i].Start, text)], nil
 }

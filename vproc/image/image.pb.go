@@ -59,6 +59,7 @@ type Process struct {
 	HugePages     map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
 	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
 	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
+	UsesTiles     bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -318,6 +319,13 @@ func (x *Process) GetContext() uint32 {
 	return 0
 }
 
+func (x *Process) GetUsesTiles() bool {
+	if x != nil {
+		return x.UsesTiles
+	}
+	return false
+}
+
 func (x *Process) GetProvisional() bool {
 	if x != nil {
 		return x.Provisional
@@ -395,11 +403,15 @@ func (x *Child) GetStatus() uint32 {
 }
 
 type Machine struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kernel        string                 `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`     // its release
-	Vdso          []byte                 `protobuf:"bytes,2,opt,name=vdso,proto3" json:"vdso,omitempty"`         // SHA-256
-	Features      []string               `protobuf:"bytes,3,rep,name=features,proto3" json:"features,omitempty"` // of the processor
-	Boot          string                 `protobuf:"bytes,4,opt,name=boot,proto3" json:"boot,omitempty"`         // its boot_id
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Kernel   string                 `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`     // its release
+	Vdso     []byte                 `protobuf:"bytes,2,opt,name=vdso,proto3" json:"vdso,omitempty"`         // SHA-256
+	Features []string               `protobuf:"bytes,3,rep,name=features,proto3" json:"features,omitempty"` // of the processor
+	Boot     string                 `protobuf:"bytes,4,opt,name=boot,proto3" json:"boot,omitempty"`         // its boot_id
+	// Release e6d5524d omits the following.
+	Instructions  []string     `protobuf:"bytes,5,rep,name=instructions,proto3" json:"instructions,omitempty"` // see instructions.go
+	Xsave         *XsaveLayout `protobuf:"bytes,6,opt,name=xsave,proto3" json:"xsave,omitempty"`
+	VdsoId        []byte       `protobuf:"bytes,7,opt,name=vdso_id,json=vdsoId,proto3" json:"vdso_id,omitempty"` // see vdso.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +474,140 @@ func (x *Machine) GetBoot() string {
 	return ""
 }
 
+func (x *Machine) GetInstructions() []string {
+	if x != nil {
+		return x.Instructions
+	}
+	return nil
+}
+
+func (x *Machine) GetXsave() *XsaveLayout {
+	if x != nil {
+		return x.Xsave
+	}
+	return nil
+}
+
+func (x *Machine) GetVdsoId() []byte {
+	if x != nil {
+		return x.VdsoId
+	}
+	return nil
+}
+
+// XsaveLayout describes Thread.xstate: see xsave.go.
+type XsaveLayout struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Size          uint32                 `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"`
+	Components    []*XsaveComponent      `protobuf:"bytes,2,rep,name=components,proto3" json:"components,omitempty"` // other than x87 and SSE
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *XsaveLayout) Reset() {
+	*x = XsaveLayout{}
+	mi := &file_vproc_image_image_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *XsaveLayout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*XsaveLayout) ProtoMessage() {}
+
+func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use XsaveLayout.ProtoReflect.Descriptor instead.
+func (*XsaveLayout) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *XsaveLayout) GetSize() uint32 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *XsaveLayout) GetComponents() []*XsaveComponent {
+	if x != nil {
+		return x.Components
+	}
+	return nil
+}
+
+type XsaveComponent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Offset        uint32                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Size          uint32                 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *XsaveComponent) Reset() {
+	*x = XsaveComponent{}
+	mi := &file_vproc_image_image_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *XsaveComponent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*XsaveComponent) ProtoMessage() {}
+
+func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use XsaveComponent.ProtoReflect.Descriptor instead.
+func (*XsaveComponent) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *XsaveComponent) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *XsaveComponent) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *XsaveComponent) GetSize() uint32 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
 type Thread struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tid           int32                  `protobuf:"varint,1,opt,name=tid,proto3" json:"tid,omitempty"`
@@ -480,15 +626,16 @@ type Thread struct {
 	Personality   uint64                 `protobuf:"varint,14,opt,name=personality,proto3" json:"personality,omitempty"`
 	Settings      map[int32]uint64       `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // as of Process
 	Securebits    uint64                 `protobuf:"varint,16,opt,name=securebits,proto3" json:"securebits,omitempty"`
-	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"` // of seccomp, beside that of the gate: struct sock_filter; the eldest first
-	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`  // nanoseconds of a relative time limit that had passed at Process.realtime
+	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"`                   // of seccomp, beside that of the gate: struct sock_filter; the eldest first
+	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`                    // nanoseconds of a relative time limit that had passed at Process.realtime
+	VdsoCode      []byte                 `protobuf:"bytes,19,opt,name=vdso_code,json=vdsoCode,proto3" json:"vdso_code,omitempty"` // what precedes its next instruction, if that is in the vDSO
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -500,7 +647,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -513,7 +660,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -642,6 +789,13 @@ func (x *Thread) GetWaited() int64 {
 	return 0
 }
 
+func (x *Thread) GetVdsoCode() []byte {
+	if x != nil {
+		return x.VdsoCode
+	}
+	return nil
+}
+
 type Credentials struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Users         []uint64               `protobuf:"varint,1,rep,packed,name=users,proto3" json:"users,omitempty"`   // real, effective, saved, of the file system
@@ -657,7 +811,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -669,7 +823,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -682,7 +836,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -752,7 +906,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +918,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +931,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -863,7 +1017,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1029,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1042,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Timer) GetId() int32 {
@@ -923,7 +1077,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xcd\v\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xec\v\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -958,7 +1112,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
 	"huge_pages\x18- \x03(\v2!.ssi.image.Process.HugePagesEntryR\thugePages\x12\x12\n" +
 	"\x04used\x18\x1c \x01(\fR\x04used\x12\x18\n" +
-	"\acontext\x18< \x01(\rR\acontext\x12 \n" +
+	"\acontext\x18< \x01(\rR\acontext\x12\x1d\n" +
+	"\n" +
+	"uses_tiles\x18= \x01(\bR\tusesTiles\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
@@ -980,12 +1136,24 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
 	"\asession\x18\x03 \x01(\x05R\asession\x12\x1b\n" +
 	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01B\t\n" +
-	"\a_status\"e\n" +
+	"\a_status\"\xd0\x01\n" +
 	"\aMachine\x12\x16\n" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
 	"\x04vdso\x18\x02 \x01(\fR\x04vdso\x12\x1a\n" +
 	"\bfeatures\x18\x03 \x03(\tR\bfeatures\x12\x12\n" +
-	"\x04boot\x18\x04 \x01(\tR\x04boot\"\xd3\x04\n" +
+	"\x04boot\x18\x04 \x01(\tR\x04boot\x12\"\n" +
+	"\finstructions\x18\x05 \x03(\tR\finstructions\x12,\n" +
+	"\x05xsave\x18\x06 \x01(\v2\x16.ssi.image.XsaveLayoutR\x05xsave\x12\x17\n" +
+	"\avdso_id\x18\a \x01(\fR\x06vdsoId\"\\\n" +
+	"\vXsaveLayout\x12\x12\n" +
+	"\x04size\x18\x01 \x01(\rR\x04size\x129\n" +
+	"\n" +
+	"components\x18\x02 \x03(\v2\x19.ssi.image.XsaveComponentR\n" +
+	"components\"T\n" +
+	"\x0eXsaveComponent\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\xf0\x04\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1014,7 +1182,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"securebits\x18\x10 \x01(\x04R\n" +
 	"securebits\x12\x18\n" +
 	"\afilters\x18\x12 \x03(\fR\afilters\x12\x16\n" +
-	"\x06waited\x18\x11 \x01(\x03R\x06waited\x1a;\n" +
+	"\x06waited\x18\x11 \x01(\x03R\x06waited\x12\x1b\n" +
+	"\tvdso_code\x18\x13 \x01(\fR\bvdsoCode\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcf\x01\n" +
@@ -1056,44 +1225,48 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_vproc_image_image_proto_goTypes = []any{
-	(*Process)(nil),     // 0: ssi.image.Process
-	(*Child)(nil),       // 1: ssi.image.Child
-	(*Machine)(nil),     // 2: ssi.image.Machine
-	(*Thread)(nil),      // 3: ssi.image.Thread
-	(*Credentials)(nil), // 4: ssi.image.Credentials
-	(*Area)(nil),        // 5: ssi.image.Area
-	(*Timer)(nil),       // 6: ssi.image.Timer
-	nil,                 // 7: ssi.image.Process.ActionsEntry
-	nil,                 // 8: ssi.image.Process.TunablesEntry
-	nil,                 // 9: ssi.image.Process.SettingsEntry
-	nil,                 // 10: ssi.image.Process.ControlsEntry
-	nil,                 // 11: ssi.image.Process.HugePagesEntry
-	nil,                 // 12: ssi.image.Thread.SettingsEntry
-	(*Inode)(nil),       // 13: ssi.image.Inode
-	(*File)(nil),        // 14: ssi.image.File
+	(*Process)(nil),        // 0: ssi.image.Process
+	(*Child)(nil),          // 1: ssi.image.Child
+	(*Machine)(nil),        // 2: ssi.image.Machine
+	(*XsaveLayout)(nil),    // 3: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil), // 4: ssi.image.XsaveComponent
+	(*Thread)(nil),         // 5: ssi.image.Thread
+	(*Credentials)(nil),    // 6: ssi.image.Credentials
+	(*Area)(nil),           // 7: ssi.image.Area
+	(*Timer)(nil),          // 8: ssi.image.Timer
+	nil,                    // 9: ssi.image.Process.ActionsEntry
+	nil,                    // 10: ssi.image.Process.TunablesEntry
+	nil,                    // 11: ssi.image.Process.SettingsEntry
+	nil,                    // 12: ssi.image.Process.ControlsEntry
+	nil,                    // 13: ssi.image.Process.HugePagesEntry
+	nil,                    // 14: ssi.image.Thread.SettingsEntry
+	(*Inode)(nil),          // 15: ssi.image.Inode
+	(*File)(nil),           // 16: ssi.image.File
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	3,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	4,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	5,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	13, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	14, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	7,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	6,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	8,  // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	9,  // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	5,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	6,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	7,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	15, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	16, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	9,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	8,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	10, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	11, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	10, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	11, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
-	12, // 13: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	12, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	13, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	3,  // 13: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	4,  // 14: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	14, // 15: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1109,7 +1282,7 @@ func file_vproc_image_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

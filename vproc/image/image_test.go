@@ -70,7 +70,8 @@ func FuzzStream(f *testing.F) {
 func TestForeignMachine(t *testing.T) {
 	for why, change := range map[string]func(*Process){
 		"the processor lacks AVX1024": func(p *Process) { p.Machine.Features = append(p.Machine.Features, "AVX1024") },
-		"it ran on Linux 2.6.11":      func(p *Process) { p.Machine.Kernel, p.Machine.Vdso = "2.6.11", nil },
+		"it ran on Linux 2.6.11":      func(p *Process) { p.Machine = &Machine{Kernel: "2.6.11"} },
+		"the processor lacks sha4096": func(p *Process) { p.Machine.Instructions = append(p.Machine.Instructions, "sha4096") },
 		"it needs 1073741824 MiB":     func(p *Process) { p.Size = 1 << 50 },
 	} {
 		here, err := thisMachine()

@@ -1,11 +1,9 @@
 package image
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"reflect"
 	"slices"
@@ -24,31 +22,17 @@ func thisMachine() (*Machine, error) {
 	if err = errors.Join(err, unix.Uname(&name)); err != nil {
 		return nil, err
 	}
-	m := &Machine{Kernel: unix.ByteSliceToString(name.Release[:]), Boot: boot}
+	m := &Machine{Kernel: unix.ByteSliceToString(name.Release[:]), Boot: boot, Instructions: instructionSets(),
+		Xsave: localLayout()}
 	for field, value := range reflect.ValueOf(cpu.X86).Fields() {
 		if feature, is := strings.CutPrefix(field.Name, "Has"); is && value.Bool() {
 			m.Features = append(m.Features, feature)
 		}
 	}
-	m.Vdso, err = vdsoSum()
+	text, err := ownVdso()
+	sum := sha256.Sum256(text)
+	m.Vdso, m.VdsoId = sum[:], buildID(text)
 	return m, err
-}
-
-func vdsoSum() ([]byte, error) {
-	areas, err := areasOf(os.Getpid(), "maps")
-	if err != nil {
-		return nil, err
-	}
-	memory, err := os.Open("/proc/self/mem")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = memory.Close() }()
-	h := sha256.New()
-	if i := slices.IndexFunc(areas, func(a area) bool { return a.Kernels == "[vdso]" }); i >= 0 {
-		_, err = io.Copy(h, io.NewSectionReader(memory, int64(areas[i].Start), int64(areas[i].size())))
-	}
-	return h.Sum(nil), err
 }
 
 func (s *Snapshot) takeMachine() (err error) {
@@ -61,14 +45,15 @@ func (r *Restorer) checkMachine() error {
 	if err != nil {
 		return err
 	}
-	lacks := slices.DeleteFunc(slices.Clone(r.Machine.Features),
-		func(f string) bool { return slices.Contains(here.Features, f) })
-	if len(lacks) > 0 {
-		return fmt.Errorf("the processor lacks %s, which the program may use", strings.Join(lacks, ", "))
+	all := slices.Concat(here.Instructions, here.Features)
+	has := func(name string) bool { return slices.Contains(all, name) }
+	for _, names := range [...][]string{r.Machine.Instructions, r.Machine.Features} {
+		if lacks := slices.DeleteFunc(slices.Clone(names), has); len(lacks) > 0 {
+			return fmt.Errorf("the processor lacks %s, which the program may use", strings.Join(lacks, ", "))
+		}
 	}
-	if !bytes.Equal(here.Vdso, r.Machine.Vdso) {
-		return fmt.Errorf("it ran on Linux %s, whose vDSO differs from that of Linux %s here; use the same kernel",
-			r.Machine.Kernel, here.Kernel)
+	if err := r.checkVdso(here); err != nil {
+		return err
 	}
 	return checkMemory(r.Size - r.hugeBytes())
 }
@@ -79,13 +64,4 @@ func checkMemory(size int64) error {
 		return fmt.Errorf("it needs %d MiB of memory, but only %d MiB are free", size>>20, free>>20)
 	}
 	return nil
-}
-
-func (r *Restorer) checkRegisters() error {
-	state, err := xstateOf(r.p.Main())
-	if theirs := len(r.Threads[0].Xstate); err == nil && len(state) != theirs {
-		return fmt.Errorf("it ran on a processor with %d bytes of XSAVE state, and this one has %d",
-			theirs, len(state))
-	}
-	return err
 }

@@ -39,6 +39,9 @@ type Restorer struct {
 	reserved [][]byte // huge pages
 	locks    []int    // those of opened that have reservations
 
+	xstates   [][]byte // of Threads, for this processor; see xstateFor
+	saveSizes []uint64 // the addresses for raiseSaveSizes
+
 	directory int            // the working directory, or -1; see Hold
 	entered   *inject.Call   // fchdir(2) to that directory
 	repeats   bool           // move is a Repeater
@@ -77,7 +80,7 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 		return nil, err
 	}
 	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.checkQueues, r.findDirectory,
-		r.reserveHugePages, r.findInodes, r.reopenSteered, r.findPuller,
+		r.reserveHugePages, r.findInodes, r.checkRegisters, r.reopenSteered, r.findPuller,
 		func() error { return r.reserveLocks(pid) }, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
@@ -145,7 +148,7 @@ func (r *Restorer) Restore(p *inject.Process) error {
 func (r *Restorer) Build(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
-		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.serveShared, r.setClocks,
+		r.furnish, r.makeZombies, r.fill, r.raiseSaveSizes, r.pull, r.serveShared, r.setClocks,
 		r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setTrapAction,

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -88,10 +89,10 @@ func (s *Snapshot) takeSettings() error {
 	const registrations = 1 << 9 // MEMBARRIER_CMD_GET_REGISTRATIONS
 	var b inject.Batch
 	barriers := b.Try(unix.SYS_MEMBARRIER, registrations, 0, 0)
-	answers := askSettings(&b, false)
+	answers, tiles := askSettings(&b, false), s.askTiles(&b)
 	err = s.p.Main().Run(&b)
 	s.Settings, s.Barriers = answers(), uint64(max(barriers.Value, 0))
-	return err
+	return cmp.Or(err, tiles())
 }
 
 // setLimits sets what only root may.
@@ -119,5 +120,6 @@ func (r *Restorer) setSettings() error {
 		b.Call("membarrier", unix.SYS_MEMBARRIER, 1<<command, 0, 0)
 	}
 	putSettings(&b, r.Settings, false)
+	r.requestTiles(&b)
 	return r.p.Main().Hurry(&b)
 }

@@ -87,7 +87,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 		s.syncMapped, s.finishSyncs, // before the timers and signals, which change during the wait
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals,
-		p.Tidy,
+		s.takeVdsoPositions, p.Tidy,
 	} {
 		if err := step(); err != nil {
 			s.Close()

@@ -195,7 +195,7 @@ func (r *Restorer) setRegisters() error {
 		to.Mask, to.Waited = t.Mask, time.Duration(t.Waited)
 		_, err := binary.Decode(t.Registers, binary.NativeEndian, &to.Registers)
 		if err == nil {
-			_, err = xstate(unix.PTRACE_SETREGSET, to.TID, t.Xstate)
+			_, err = xstate(unix.PTRACE_SETREGSET, to.TID, r.xstateFor(i))
 		}
 		if err != nil {
 			return fmt.Errorf("registers of thread %d: %w", t.Tid, err)
