@@ -46,6 +46,7 @@ func installEnv() install.Env {
 	env := install.Env{
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Terminal: term.IsTerminal(0),
 		Config: exampleConfig, Files: files, Missing: missingFeatures, Found: foundIn, Where: whereIn,
+		Unsupported: feature.Unsupported(),
 	}
 	env.Links = applet.Links(table(), false)
 	return env

@@ -30,6 +30,8 @@ type Env struct {
 	// Files are those that a package of ssi brings for other programs, by their paths.
 	Files fs.FS
 
+	// Unsupported is that of Options.
+	Unsupported []string
 	// Missing lists the features that this machine's kernel lacks.
 	Missing func(ctx context.Context) []string
 	// Found founds a cluster in the root directory, as `cluster init` does, and
@@ -103,7 +105,7 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 			o.Links, o.Config, o.Files, o.Out = env.Links, env.Config, env.Files, env.Out
 			o.RootFS = mountedAt(o.Root)
 			if o.Root == "/" {
-				o.Missing = env.Missing(cmd.Context())
+				o.Missing, o.Unsupported = env.Missing(cmd.Context()), env.Unsupported
 				o.Update = runUpdateGrub(env)
 				o.Network, o.Addr = ReadNetwork, founding.Addr
 			}

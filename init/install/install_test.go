@@ -79,6 +79,15 @@ func TestDryRun(t *testing.T) {
 	}
 }
 
+func TestUnsupportedComesFirst(t *testing.T) {
+	var out bytes.Buffer
+	o := options(fakeRoot(t))
+	o.Unsupported, o.Out = []string{"processor: arm64"}, &out
+	if testkit.Must(t, Install(t.Context(), o)); !strings.HasPrefix(out.String(), "warning: unsupported processor: arm64\n") {
+		t.Errorf("the output is %.100q", out.String())
+	}
+}
+
 // A newer program replaces an older one, which is kept; what was there before
 // the first one comes back in the end.
 func TestUpgrade(t *testing.T) {

@@ -30,6 +30,8 @@ type Options struct {
 	RootFS  string            // the kind of the file system of Root; "": not known
 	DryRun  bool              // print, change nothing
 	Missing []string          // required features that the running kernel lacks; only for this machine
+	// Unsupported names what will not work on this machine. It is printed before anything is changed.
+	Unsupported []string
 
 	// Found founds the cluster in the root directory, whose first node others reach
 	// at addr (HOST:PORT), and returns what to tell; it is called only while there is
@@ -166,6 +168,9 @@ func Install(ctx context.Context, o Options) error {
 }
 
 func install(ctx context.Context, d *disk, o Options) error {
+	for _, line := range o.Unsupported {
+		fmt.Fprintln(o.Out, "warning: unsupported", line)
+	}
 	items, c, notes, err := plan(d, o)
 	if err != nil {
 		return err

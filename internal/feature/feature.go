@@ -31,7 +31,7 @@ const (
 
 // Result is what one probe found.
 type Result struct {
-	Area     string `json:"area"` // kernel, lab, network, clock, disk, storage
+	Area     string `json:"area"` // platform, kernel, lab, network, clock, disk, storage
 	Name     string `json:"name"`
 	Level    Level  `json:"level"`
 	Required bool   `json:"required"` // a node cannot do without it
@@ -64,7 +64,7 @@ type Clock struct {
 // has, when ctx ends.
 func Probe(ctx context.Context, opts Options) []Result {
 	var results []Result
-	for _, group := range []func(Options) []Result{kernel, stacks, lab, network, clock, disk, storage} {
+	for _, group := range []func(Options) []Result{platform, kernel, stacks, lab, network, clock, disk, storage} {
 		if ctx.Err() != nil {
 			break
 		}
