@@ -102,6 +102,7 @@ func (s *stock) make(ctx context.Context, c config.Netboot, class string,
 	if class != "" {
 		conf.Classes = []string{class}
 	}
+	conf.Firmware, conf.Microcode = filepath.Join(s.root, "/lib/firmware"), class != "vm"
 	conf.Classes = append(slices.Clone(conf.Classes), c.Classes...)
 	for _, path := range c.Include {
 		conf.Programs = append(conf.Programs, initramfs.Program{Source: path})
@@ -172,6 +173,13 @@ func stampOf(c initramfs.Config) (string, error) {
 			continue
 		}
 		fmt.Fprintf(&b, "%s %d %d\n", name, info.Size(), info.ModTime().UnixNano())
+	}
+	// Installing or replacing a file changes its directory.
+	dirs, _ := filepath.Glob(filepath.Join(c.Firmware, "*")) // the pattern is valid
+	for _, name := range append(dirs, c.Firmware) {
+		if info, err := os.Stat(name); err == nil && c.Firmware != "" {
+			fmt.Fprintf(&b, "%s %d\n", name, info.ModTime().Unix())
+		}
 	}
 	return b.String(), nil
 }

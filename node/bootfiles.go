@@ -78,5 +78,9 @@ func RunBootFiles(args []string, describe func() initramfs.Config) int {
 		log.Info("initramfs made", "class", class, "kernel", built.Version, "bytes", built.Size, "modules",
 			len(built.Modules), "after", time.Since(began))
 	}
+	if len(built.NoFirmware) > 0 {
+		log.Warn("diskless machines lack the firmware of some drivers; if they need one, install its package here",
+			"class", class, "modules", strings.Join(built.NoFirmware, " "))
+	}
 	return 0
 }

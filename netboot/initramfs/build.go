@@ -35,27 +35,29 @@ type Link struct{ Path, Target string }
 // /dev/null, which PID 1 needs before it has mounted anything, and the
 // directories that it mounts on.
 type Config struct {
-	Binary   string   // the ssi program, packed as /sbin/ssi, to which /init links
-	Tree     string   // of modules: /lib/modules/VERSION; "" packs none
-	Kernel   string   // image of the kernel, if it is to be compared with Tree; "" is none
-	Classes  []string // of hardware, see Classes
-	Modules  []string // more modules: names or patterns (see kmod.Index.Select)
-	Firmware string   // directory like /lib/firmware, of which the modules' files are packed; "" packs none
-	Programs []Program
-	Files    []File
-	Dirs     []string // directories, mode 0755 unless it is one that every machine gets
-	Links    []Link   // applets, for instance
-	Root     string   // where Programs and their libraries are; "" is /
-	Plain    bool     // not compressed
+	Binary    string   // the ssi program, packed as /sbin/ssi, to which /init links
+	Tree      string   // of modules: /lib/modules/VERSION; "" packs none
+	Kernel    string   // image of the kernel, if it is to be compared with Tree; "" is none
+	Classes   []string // of hardware, see Classes
+	Modules   []string // more modules: names or patterns (see kmod.Index.Select)
+	Firmware  string   // directory like /lib/firmware, of which the modules' files are packed; "" packs none
+	Microcode bool     // the processor updates in Firmware are packed too
+	Programs  []Program
+	Files     []File
+	Dirs      []string // directories, mode 0755 unless it is one that every machine gets
+	Links     []Link   // applets, for instance
+	Root      string   // where Programs and their libraries are; "" is /
+	Plain     bool     // not compressed
 }
 
 // Result is what was built.
 type Result struct {
-	Size     int64  // bytes, compressed
-	Version  string // of the kernel; "" without modules
-	Modules  []string
-	Absent   []string // names in classes and Config.Modules that this kernel does not have
-	Firmware []string // what modules name and was packed
+	Size       int64  // bytes, compressed
+	Version    string // of the kernel; "" without modules
+	Modules    []string
+	Absent     []string // names in classes and Config.Modules that this kernel does not have
+	Firmware   []string // what modules name and was packed
+	NoFirmware []string // modules that name firmware, none of which is installed
 }
 
 // Build makes an initramfs and puts it at output, with mode 0600 as it may hold
@@ -86,6 +88,11 @@ func Write(ctx context.Context, c Config, w io.Writer) (Result, error) {
 		return Result{}, err
 	}
 	out := &counter{w: w, ctx: ctx}
+	if c.Microcode {
+		if err := writeMicrocode(out, c.Firmware); err != nil {
+			return Result{}, err
+		}
+	}
 	if c.Plain {
 		err = t.archive(out)
 	} else {

@@ -80,6 +80,36 @@ func sampleConfig(t *testing.T) Config {
 	}
 }
 
+func TestMissingFirmware(t *testing.T) {
+	cfg := sampleConfig(t)
+	for _, want := range [][]string{nil, {"bnx2"}} {
+		r, err := Build(t.Context(), cfg, filepath.Join(t.TempDir(), "image"))
+		if testkit.Must(t, err); !slices.Equal(r.NoFirmware, want) {
+			t.Errorf("modules without firmware: %v, want %v", r.NoFirmware, want)
+		}
+		cfg.Firmware = t.TempDir()
+	}
+}
+
+// The microcode is an uncompressed archive before an unchanged initramfs.
+func TestMicrocode(t *testing.T) {
+	cfg := sampleConfig(t)
+	cfg.Microcode = true
+	var without, with bytes.Buffer
+	_, err := Write(t.Context(), cfg, &without)
+	testkit.Must(t, err)
+	for name, text := range map[string]string{"intel-ucode/06-55-04": "a", "intel-ucode/06-4f-01.initramfs": "b", "amd-ucode/x.bin": "c", "amd-ucode/README": "d"} {
+		testkit.WriteFile(t, filepath.Join(cfg.Firmware, name), text, 0o644)
+	}
+	_, err = Write(t.Context(), cfg, &with)
+	testkit.Must(t, err)
+	early, unchanged := bytes.CutSuffix(with.Bytes(), without.Bytes())
+	all := unpack(t, early, true)
+	if got := content(t, all, "kernel/x86/microcode/GenuineIntel.bin") + content(t, all, "kernel/x86/microcode/AuthenticAMD.bin"); got != "bac" || !unchanged || len(early)%4 != 0 {
+		t.Errorf("the updates are %q in %d bytes; the rest is unchanged: %v", got, len(early), unchanged)
+	}
+}
+
 // Two builds are the same bytes; what is in them is what was asked for.
 func TestBuild(t *testing.T) {
 	for _, plain := range []bool{false, true} {

@@ -28,8 +28,9 @@ usb       xhci_pci xhci_hcd ehci_pci ehci_hcd ohci_pci uhci_hcd usbhid hid_gener
 usb       r8152 ax88179_178a asix cdc_ether cdc_ncm smsc95xx
 
 disk      sd_mod sr_mod sg ses nvme ahci libahci ata_piix ata_generic mmc_block sdhci_pci sdhci_acpi
-disk      megaraid_sas mpt3sas mptsas mptspi hpsa smartpqi aacraid arcmsr 3w-9xxx 3w-sas isci mvsas pm80xx
+disk      megaraid_sas mpt3sas mptsas mptspi hpsa smartpqi aacraid arcmsr 3w-9xxx 3w-sas isci mvsas pm80xx mpi3mr vmd
 disk      iscsi_tcp iscsi_ibft dm_mod dm_multipath dm_mirror raid0 raid1 raid10 raid456 xfs btrfs
+disk      dm_round_robin dm_service_time dm_queue_length scsi_dh_alua scsi_dh_emc scsi_dh_rdac   # multipath
 
 server    +disk +usb ipmi_si ipmi_watchdog iTCO_wdt sp5100_tco wdat_wdt hpwdt i6300esb mei_wdt
 server    kernel/drivers/net/ethernet/intel/*

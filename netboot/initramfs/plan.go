@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -171,7 +169,7 @@ func (t tree) modules(ctx context.Context, c Config, r *Result) error {
 		return err
 	}
 	dir := path.Join("lib/modules", r.Version)
-	firmware := map[string]bool{}
+	firmware := map[string][]string{}
 	for _, m := range chosen {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -182,9 +180,7 @@ func (t tree) modules(ctx context.Context, c Config, r *Result) error {
 			if err != nil {
 				return err
 			}
-			for _, f := range info.Firmware {
-				firmware[f] = true
-			}
+			firmware[m.Name] = info.Firmware
 		}
 		// Read when it is written: all of them would be too much memory.
 		open := func() (io.ReaderAt, int64, error) {
@@ -265,29 +261,4 @@ func (c Config) choose(index *kmod.Index, r *Result) ([]*kmod.Module, error) {
 		return nil, fmt.Errorf("%s has none of the required modules: check that it is complete", c.Tree)
 	}
 	return chosen, nil
-}
-
-// firmware packs what there is; the rest is for devices that nobody has.
-func (t tree) firmware(dir string, names map[string]bool, r *Result) error {
-	if dir == "" {
-		return nil
-	}
-	for name := range names {
-		if !filepath.IsLocal(name) {
-			continue
-		}
-		for _, end := range []string{"", ".xz", ".zst"} { // as the kernel looks: CONFIG_FW_LOADER_COMPRESS
-			err := t.copy(path.Join("lib/firmware", name+end), filepath.Join(dir, name+end), 0o644)
-			if errors.Is(err, fs.ErrNotExist) {
-				continue
-			}
-			if err != nil {
-				return fmt.Errorf("firmware: %w", err)
-			}
-			r.Firmware = append(r.Firmware, name+end)
-			break
-		}
-	}
-	slices.Sort(r.Firmware)
-	return nil
 }
