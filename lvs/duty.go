@@ -56,6 +56,10 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 	}
 	d.done = o
 	forwarded := d.forwardFor(o)
+	if !o.directs && len(o.accepts) > 0 {
+		self := d.Cluster.Members().Load().Get(d.Cluster.Self())
+		forwarded = cmp.Or(forwarded, admitForwarded(self.Info, o.accepts[0]))
+	}
 	life := time.Duration(0)
 	if o.directs {
 		life = max(d.left(), time.Nanosecond)

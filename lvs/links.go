@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
+	"strings"
 
 	"ssi/cluster/member"
 )
@@ -64,4 +66,31 @@ func find(all []net.Interface, name string, addr netip.Addr) (*net.Interface, er
 		return nil, fmt.Errorf("%s is down", all[i].Name)
 	}
 	return &all[i], nil
+}
+
+// admitForwarded lets a node accept the packets that a director routes to it over a separate interconnect. Strict
+// reverse-path filtering drops them, because the replies leave by another interface.
+func admitForwarded(self member.Info, vip netip.Addr) error {
+	const strict, loose = "1", "2"
+	all, err := net.Interfaces()
+	own, _ := netip.ParseAddrPort(self.Addr) // a name is in no network
+	inner, _ := find(all, "", own.Addr())
+	if inner == nil {
+		return err
+	}
+	if outer, _ := find([]net.Interface{*inner}, "", vip); outer != nil {
+		return nil
+	}
+	path := func(link string) string { return "/proc/sys/net/ipv4/conf/" + link + "/rp_filter" }
+	mode := func(link string) string {
+		text, _ := os.ReadFile(path(link)) // the interface is gone
+		return strings.TrimSpace(string(text))
+	}
+	if max(mode("all"), mode(inner.Name)) != strict { // as the kernel combines them
+		return nil
+	}
+	if err := os.WriteFile(path(inner.Name), []byte(loose), 0); err != nil {
+		return fmt.Errorf("accept forwarded packets: %w", err)
+	}
+	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -160,12 +161,15 @@ func TestForward(t *testing.T) {
 		t.Errorf("stats: %v, %v", stats, err)
 	}
 
-	for _, n := range []id.Node{2, 3, 2, 3} {
-		who(conns[n])
-	}
-	testkit.Eventually(t, "the backup knows the connections", func() bool {
-		known := two.file("ip_vs_conn")
-		return strings.Contains(known, "0A000002 0050 ESTABLISHED") && strings.Contains(known, "0A000003 0050 ESTABLISHED")
+	// One more connection sends nothing at all.
+	client.do(func() error {
+		conn, err := dialer.Dial("tcp", "10.0.0.50:80")
+		t.Cleanup(func() { _ = conn.Close() })
+		return err
+	})
+	lasting := regexp.MustCompile(`ESTABLISHED +10[0-9]{3}\b`)
+	testkit.Eventually(t, "the backup keeps all connections for longer than TCP's keepalive time", func() bool {
+		return len(lasting.FindAllString(two.file("ip_vs_conn"), -1)) == 4
 	})
 	voice.Close()
 	one.do(func() error { return netconf.Accept(nil, 0) })

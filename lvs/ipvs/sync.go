@@ -25,6 +25,9 @@ const (
 
 const sysctls = "/proc/sys/net/ipv4/vs/"
 
+// The seconds after which IPVS forgets an idle TCP connection. TCP sends its first keepalive after two hours.
+const defaultIdleTime, idleTime = 15 * 60, 3 * 60 * 60
+
 // Role is what this node does with its services.
 type Role struct {
 	Directs    bool // else it is a backup
@@ -41,11 +44,8 @@ func (k *Kernel) SetRole(r Role) error {
 		return nil
 	}
 	k.role = Role{}
-	// With expire_nodest_conn the clients of a dead server are reset, and do not wait.
-	for _, name := range []string{"backup_only", "expire_nodest_conn"} {
-		if err := os.WriteFile(sysctls+name, []byte("1"), 0); err != nil {
-			return fmt.Errorf("IPVS: %w", err)
-		}
+	if err := k.tune(); err != nil {
+		return fmt.Errorf("IPVS: %w", err)
 	}
 	state := backup
 	if r.Directs {
@@ -64,6 +64,27 @@ func (k *Kernel) SetRole(r Role) error {
 	}
 	k.role = r
 	return nil
+}
+
+// tune changes the kernel's defaults; see Documentation/networking/ipvs-sysctl.rst.
+func (k *Kernel) tune() error {
+	for _, s := range [...][2]string{
+		{"backup_only", "1"},
+		{"expire_nodest_conn", "1"}, // the clients of a dead server are reset, and do not wait
+		// Backups hear of a connection by time. By packet count, they would forget a slow one.
+		{"sync_refresh_period", "60"},
+		{"sync_threshold", "0 0"},
+	} {
+		if err := os.WriteFile(sysctls+s[0], []byte(s[1]), 0); err != nil {
+			return err
+		}
+	}
+	timeouts, err := k.client.Config()
+	if err != nil || timeouts.TCPTimeout != defaultIdleTime {
+		return err
+	}
+	timeouts.TCPTimeout = idleTime
+	return k.client.SetConfig(timeouts)
 }
 
 func stopDaemon(state uint32) error {
