@@ -48,7 +48,7 @@
 //   - The node daemon leaves the cluster.
 //   - The time and the random seed are saved, and the other daemons exit.
 //   - Swap is disabled and file systems are unmounted; busy ones are listed on the console.
-//   - The root is remounted read-only and the watchdog is disarmed.
+//   - The root is remounted read-only and the watchdog is disarmed, unless the machine reboots.
 //   - Init calls reboot(2) or starts the loaded kernel (kexec).
 //
 // Signals follow systemd(1): SIGRTMIN+3 halts, +4 powers off, +5 reboots and +6 runs kexec; SIGINT (Ctrl-Alt-Del)

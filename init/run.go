@@ -1,6 +1,7 @@
 package pid1
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -398,7 +399,7 @@ func (d *initd) requested(r request) {
 		}
 	case keeper.OpWatchdog:
 		t := time.Duration(binary.BigEndian.Uint32([]byte(r.arg))) * time.Second
-		if err := d.watchdog.open(watchdogFile, t); err != nil {
+		if err := d.watchdog.open(cmp.Or(boot.FindWatchdog(), watchdogFile), t); err != nil {
 			d.log.Error("no watchdog", "op", "watchdog", "err", err)
 		}
 	}

@@ -195,7 +195,11 @@ func (d *initd) exit() int {
 	} else {
 		unmount(d.mounts)
 	}
-	d.watchdog.close()
+	if d.ending == keeper.Reboot {
+		d.watchdog.coverReboot()
+	} else { // a halted machine must stay so, and the next kernel may lack the driver
+		d.watchdog.close()
+	}
 	err := d.ending.Do()
 	if d.ending == keeper.Kexec {
 		d.log.Error("no kernel was loaded for kexec: an ordinary reboot follows", "op", d.ending.String(), "err", err)

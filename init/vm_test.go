@@ -297,13 +297,13 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 
 	// PID 1 stands still, frozen with its cgroup: the hardware resets the machine.
 	spec.Name, spec.Extra = "still", []string{"-device", "i6300esb"}
-	spec.Append = strings.ReplaceAll(spec.Append, "ssi.watchdog=30", "ssi.watchdog=5")
+	spec.Append = strings.NewReplacer("ssi.watchdog=30", "ssi.watchdog=5", " panic=-1", "").Replace(spec.Append)
 	m = net.Machine(spec)
 	m.Start()
 	m.Say(`watchdog: 5s`)
 	m.Say(`atlas: press Enter for a shell`)
 	m.Type("")
-	if out, status := m.Run("cd /sys/fs/cgroup && busybox mkdir still && echo 1 >still/cgroup.procs && busybox dmesg | busybox grep -c i6300"); status != 0 {
+	if out, status := m.Run("busybox grep -x 10 /proc/sys/kernel/panic && cd /sys/fs/cgroup && busybox mkdir still && echo 1 >still/cgroup.procs && busybox dmesg | busybox grep -c i6300"); status != 0 {
 		t.Fatalf("%s", out)
 	}
 	m.Type("echo 1 >/sys/fs/cgroup/still/cgroup.freeze")

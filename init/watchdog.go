@@ -11,6 +11,9 @@ import (
 // watchdogFile is the hardware watchdog; see watchdog-api.rst of the kernel.
 const watchdogFile = "/dev/watchdog"
 
+// rebootTime is how long the drivers may take to shut down for a reboot; as RebootWatchdogSec of systemd.
+const rebootTime = 10 * time.Minute
+
 // watchdog resets the machine when PID 1's loop stands still. Its zero value is
 // off; the main loop owns it.
 type watchdog struct {
@@ -53,6 +56,18 @@ func (w *watchdog) wait(now time.Time) time.Duration {
 		return time.Hour
 	}
 	return max(w.next.Sub(now), 0)
+}
+
+// coverReboot gives it the time for reboot(2), in which a driver can hang.
+func (w *watchdog) coverReboot() {
+	if w.f != nil {
+		for t := rebootTime; t > 3*w.every; t /= 2 { // the hardware has a limit
+			if unix.IoctlSetPointerInt(int(w.f.Fd()), unix.WDIOC_SETTIMEOUT, int(t/time.Second)) == nil {
+				break
+			}
+		}
+		_, _ = w.f.Write([]byte{0})
+	}
 }
 
 // close disarms it: "V" tells the driver that the end is meant.

@@ -131,8 +131,9 @@ func freeWatchdog(dev string, t time.Duration) *os.File {
 			continue
 		}
 		if sys.Control(f, func(fd int) error {
-			if info, err := unix.IoctlGetWatchdogInfo(fd); err != nil || info.Options&unix.WDIOF_MAGICCLOSE == 0 {
-				return errors.ErrUnsupported // it would stop when PID 1 ends the machine
+			info, err := unix.IoctlGetWatchdogInfo(fd)
+			if err != nil || info.Options&(unix.WDIOF_MAGICCLOSE|unix.WDIOF_ALARMONLY) != unix.WDIOF_MAGICCLOSE {
+				return errors.ErrUnsupported // it would stop when PID 1 ends the machine, or it never resets
 			}
 			return unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(t/time.Second))
 		}) == nil {

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -300,13 +299,13 @@ func (b *boot) watchdog(ctx context.Context, _ func(string)) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if _, err := os.Stat(filepath.Join("/dev", "watchdog")); errors.Is(err, fs.ErrNotExist) {
+	if FindWatchdog() == "" {
 		name := "softdog"
 		if b.o.Load == nil {
-			return "", errors.New("there is no /dev/watchdog")
+			return "", errors.New("there is no watchdog that resets")
 		}
 		if err := b.o.Load(ctx, name); err != nil {
-			return "", fmt.Errorf("there is no /dev/watchdog, and module %s: %w", name, err)
+			return "", fmt.Errorf("there is no watchdog that resets, and module %s: %w", name, err)
 		}
 	}
 	if err := b.o.PID1.Watchdog(t); err != nil {

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"ssi/internal/sys"
 )
 
 // Limits of sysctl.d(5).
@@ -90,8 +92,16 @@ func sysctlFiles(dirs []string) []string {
 	return names
 }
 
+const panicSysctl, panicSeconds = "/proc/sys/kernel/panic", "10"
+
 // sysctls applies sysctl.d(5), and /etc/sysctl.conf after it.
 func (b *boot) sysctls(context.Context, func(string)) (string, error) {
+	// By default a kernel waits forever after a panic, and the cluster would lack the node until someone resets it.
+	if _, given := b.cmdline.Get("panic"); !given && sys.FirstPIDNamespace() {
+		if now, _ := os.ReadFile(panicSysctl); string(now) == "0\n" {
+			_ = os.WriteFile(panicSysctl, []byte(panicSeconds), 0) // the files below report a read-only /proc/sys
+		}
+	}
 	files := sysctlFiles([]string{"/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
 		"/lib/sysctl.d"})
 	return applySysctls("/proc/sys", append(files, "/etc/sysctl.conf"))
