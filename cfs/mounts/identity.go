@@ -105,7 +105,7 @@ func (s identitySetup) read(f identity, node string) []byte {
 	return text
 }
 
-// create writes a node's version of a file, unless it has one. shared is the content that all nodes had so far, if any.
+// create writes a node's version of a file, unless it has one. shared is what all nodes had so far, if anything.
 // A node keeps the name that it has used, because the storage servers' access lists have it.
 func (s identitySetup) create(f identity, node string, shared []byte) error {
 	self := node == s.node.String()

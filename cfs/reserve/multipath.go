@@ -8,8 +8,8 @@ import (
 // Multipath is a Disk that a machine reaches by several paths, each of which has its own registration. It serves one
 // call of a method of Keys.
 //
-// The commands bypass the device mapper, which drops the abort of a preemption, and registers no path if one has failed
-// (dm_pr_preempt and dm_pr_register in drivers/md/dm.c).
+// The commands bypass the device mapper, which drops the abort of a preemption, and registers no path if one has
+// failed (dm_pr_preempt and dm_pr_register in drivers/md/dm.c).
 type Multipath struct{ Paths []Disk }
 
 var errNoPath = errors.New("no path to the disk works")

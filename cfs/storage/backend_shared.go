@@ -58,8 +58,8 @@ func (s sharedBackend) fence(_ context.Context, info api.MountInfo, device strin
 	return s.reserve(info.Shared, device, func(k reserve.Keys, d reserve.Disk) error { return takeDisk(k, d, info) })
 }
 
-// takeDisk starts the epoch of info.Node. If that node already has the registration of another, the disk takes them for
-// one machine, and would let both write.
+// takeDisk starts the epoch of info.Node. If that node already has the registration of another, the disk takes them
+// for one machine, and would let both write.
 func takeDisk(k reserve.Keys, d reserve.Disk, info api.MountInfo) error {
 	for i, other := range strings.Fields(info.Shared.Claimants) {
 		if other != info.Node.String() && k.Confirm(d, info.Shared.Since+uint32(i)) == nil {

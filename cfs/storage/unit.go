@@ -98,8 +98,8 @@ func (d blockDir) checkOnlyPartition() error {
 	return nil
 }
 
-// checkExclusive fails unless the device is the only user of one disk. Other nodes may have activated volumes that this
-// one does not see, so a volume must also fill the disk.
+// checkExclusive fails unless the device is the only user of one disk. Other nodes may have activated volumes that
+// this one does not see, so a volume must also fill the disk.
 func (d blockDir) checkExclusive() error {
 	lower := d.lower()
 	switch {

@@ -71,8 +71,8 @@ fi
 exec /lib/systemd/system-generators/systemd-fstab-generator "$@"
 `
 
-// hardwareGenerator lets the services that look after the machine's hardware run, although systemd takes itself for the
-// init of a container. An empty condition removes all conditions, so it repeats the others. It is a format for the
+// hardwareGenerator lets the services that look after the machine's hardware run, although systemd takes itself for
+// the init of a container. An empty condition removes all conditions, so it repeats the others. It is a format for the
 // directory of the distribution's units.
 const hardwareGenerator = `#!/bin/sh
 for unit in multipathd.service multipathd.socket fstrim.service fstrim.timer irqbalance.service \

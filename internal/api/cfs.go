@@ -141,8 +141,8 @@ type SharedDisk struct {
 	Tenure uint32 `json:"tenure,omitempty"`
 	Since  uint32 `json:"since,omitempty"`
 	Serial string `json:"serial,omitempty"`
-	// Claimants lists the nodes of the tenures from Since on, separated by spaces, while these are several. The list may
-	// end early, and earlier releases drop it.
+	// Claimants lists the nodes of the tenures from Since on, separated by spaces, while these are several. The list
+	// may end early, and earlier releases drop it.
 	Claimants string `json:"claimants,omitempty"`
 }
 

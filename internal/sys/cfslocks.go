@@ -36,8 +36,8 @@ const (
 const (
 	// CFSStartSync begins to store this node's changes to the file. It returns 1 if CFSFinishSync must follow, else 0.
 	CFSStartSync = 'C'<<8 | 0xf5 // _IO
-	// CFSFinishSync waits until they are on the server's disk. It returns the errno that the next fsync(2) of this open
-	// file description will report, or 0.
+	// CFSFinishSync waits until they are on the server's disk. It returns the errno that the next fsync(2) of this
+	// open file description will report, or 0.
 	CFSFinishSync = 'C'<<8 | 0xf6 // _IO
 	// CFSSetWriteError takes an errno, which the next fsync(2) and close(2) of this open file description report.
 	CFSSetWriteError = 1<<30 | 4<<16 | 'C'<<8 | 0xf7 // _IOW

@@ -12,8 +12,8 @@ import (
 )
 
 // A CFS file is opened again when its process is restored. fsync(2) on the new descriptor could not tell whether the
-// source had died with earlier writes, or whether these had failed. So Take has them stored while it describes the rest
-// of the process, and records the errors that the process has yet to see.
+// source had died with earlier writes, or whether these had failed. So Take has them stored while it describes the
+// rest of the process, and records the errors that the process has yet to see.
 
 // pendingSync is a CFS file that is being stored.
 type pendingSync struct {
