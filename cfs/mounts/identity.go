@@ -18,8 +18,12 @@ import (
 	"ssi/internal/whole"
 )
 
-// maxIdentity limits the size of an identity file, in bytes.
-const maxIdentity = 64 << 10
+const (
+	// maxIdentity limits the size of an identity file, in bytes.
+	maxIdentity = 64 << 10
+	// CreatedDirs has an empty directory for each that was created for identity files. `ssi uninstall` removes those.
+	CreatedDirs = NodesDir + "/.created"
+)
 
 // identity is a file that names a machine to storage servers. Disks cannot fence nodes that have the same name.
 //
@@ -37,6 +41,14 @@ func identities() []identity {
 		{"/etc/nvme/hostnqn", 0o644, "nqn.2014-08.org.nvmexpress:uuid:%s\n"},
 		{"/etc/nvme/hostid", 0o644, "%s\n"},
 	}
+}
+
+// IdentityPaths returns the paths of the iSCSI name and the NVMe host ID, which are links into OwnDir.
+func IdentityPaths() (paths []string) {
+	for _, f := range identities() {
+		paths = append(paths, f.path)
+	}
+	return paths
 }
 
 // identitySetup gives a node its identity files.
@@ -69,8 +81,11 @@ func (s identitySetup) setUp(f identity) error {
 	if _, err := os.Readlink(dir); err == nil || target != "" && target != OwnDir+f.path {
 		return nil // the operator has made another arrangement
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
+	if _, missing := os.Lstat(dir); missing != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Join(s.root, CreatedDirs, filepath.Dir(f.path)), 0o755),
+			os.MkdirAll(dir, 0o755)); err != nil {
+			return err
+		}
 	}
 	if target != "" {
 		return s.create(f, s.node.String(), nil)

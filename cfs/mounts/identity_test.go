@@ -59,6 +59,9 @@ func TestEachNodeHasItsIdentity(t *testing.T) {
 	if len(seen) != 9 || r.of(1, iscsiName) != "first\n" || r.of(3, iscsiName) != "third\n" {
 		t.Errorf("the identities are %v", seen)
 	}
+	if made, _ := os.ReadDir(r.dir + CreatedDirs + "/etc"); len(made) != 1 || made[0].Name() != "nvme" {
+		t.Errorf("the directories that count as created: %v", made)
+	}
 	const uuid = `[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}\n`
 	if got := r.of(2, iscsiName) + r.of(2, nvmeID); !regexp.MustCompile(`^InitiatorName=iqn\..*:` + uuid + uuid + `$`).MatchString(got) {
 		t.Errorf("node 2 has %q", got)

@@ -67,6 +67,9 @@ func undo(ctx context.Context, d *disk, o UndoOptions) error {
 	if err := removeServed(d, o); err != nil {
 		return err
 	}
+	if err := restoreIdentities(d, o); err != nil {
+		return err
+	}
 	if o.DryRun {
 		return previewEnd(d, o, r)
 	}
