@@ -65,12 +65,11 @@ func (p *planner) plan(ctx context.Context, r routes, method, unit string, local
 	return p.graph.plan(r, method, unit, local), nil
 }
 
-// joining reports whether a unit of the last plan is about to move to its leader, or waits for a predecessor.
+// joining reports whether a unit of the last plan is about to move to its leader, or has no node yet.
 func (p *planner) joining(r routes, unit string) bool {
 	name := stem(unit)
-	if held, known := r.Held[name]; known && len(held) == 0 && !r.found.onEveryNode(unit) &&
-		len(r.found.predecessors(&api.ServiceState{Follows: r.found.Groups}, name)) > 0 {
-		return true
+	if held, known := r.Held[name]; known && len(held) == 0 && !r.found.onEveryNode(unit) {
+		return true // systemd would skip the start here, and report success
 	}
 	if leader := r.found.Groups[name]; leader != "" && !r.found.Own {
 		return !slices.Equal(r.Held[name], r.Held[leader]) || slices.Contains(r.Held[name], r.Self) && !isFlagged(name)

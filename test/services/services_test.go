@@ -164,6 +164,7 @@ func TestServicesWrong(t *testing.T) {
 			return regexp.MustCompile(wrong).MatchString(c.ConsoleLog(1) + c.ConsoleLog(2))
 		})
 	}
+	c.ExpectStatus(nil, "systemctl start distant", 1, "^$", "it waits for its node")
 	c.WaitMatch(1, "onall --no-prefix systemctl is-active ssh torn cron", `^(active\n){6}$`)
 	c.WaitMatch(1, "systemctl status data", `AssertPathIsMountPoint=/srv/data was not met`)
 	c.Expect(nil, "ssi service why data", `\nnode 2 could not start data: data.service: assert`)
