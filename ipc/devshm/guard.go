@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"slices"
 	"time"
@@ -69,19 +70,32 @@ func (s *Server) markGuarded(file *os.File, action uint) {
 // checkOpeners fails with EBUSY if an unsupervised process has a file open. seen is its identity in this mount.
 func (s *Server) checkOpeners(file *os.File, seen sys.FileID) error {
 	own := identify(pathOf(int(file.Fd())))
-	for _, pid := range proc.Others() {
-		fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // none if the process has ended
-		for _, fd := range fds {
-			link := descriptorLink(pid, int32(fd))
-			// A process that ends meanwhile looks unsupervised, but no longer has the descriptor.
-			if is := identify(link); (is == own || is == seen) && !s.supervised(pid) && identify(link) == is {
-				s.host.Log.Warn("other nodes cannot map a file of /dev/shm that a service or localview has open",
-					"op", "devshm", "inode", seen.Inode, "pid", pid)
-				return fmt.Errorf("process %d has it open outside the process space: %w", pid, unix.EBUSY)
-			}
+	for pid, fd := range descriptorsOf(own, seen) {
+		if s.supervised(pid) {
+			continue
+		}
+		// A process that ends meanwhile looks unsupervised, but no longer has the descriptor.
+		if is := identify(descriptorLink(pid, fd)); is == own || is == seen {
+			s.host.Log.Warn("other nodes cannot map a file of /dev/shm that a service or localview has open",
+				"op", "devshm", "inode", seen.Inode, "pid", pid)
+			return fmt.Errorf("process %d has it open outside the process space: %w", pid, unix.EBUSY)
 		}
 	}
 	return nil
+}
+
+// descriptorsOf yields the PID and number of each descriptor that another process has for one of the files.
+func descriptorsOf(files ...sys.FileID) iter.Seq2[int, int32] {
+	return func(yield func(int, int32) bool) {
+		for _, pid := range proc.Others() {
+			fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // none if the process has ended
+			for _, fd := range fds {
+				if slices.Contains(files, identify(descriptorLink(pid, int32(fd)))) && !yield(pid, int32(fd)) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // identify returns the file that a link of /proc leads to, or the zero value. No server is asked.

@@ -65,6 +65,8 @@ type Server struct {
 	epoch   atomic.Uint64 // see Request.Epoch
 	handles atomic.Uint32
 
+	lastScan atomic.Pointer[directScan]
+
 	// sharing guards shared, and is held to read while a file is used that is no object: none becomes one meanwhile.
 	sharing   sync.RWMutex
 	shared    map[string]*shared // by the name of their keys

@@ -45,6 +45,15 @@ for name, read in readers.items():
         memory[:4] = b"%4d" % i
         stale += read(source) != memory[:4]
     print(name, stale, there("printf text 1<>file"), read(source))
+    # The first call on a descriptor must not use pages that another descriptor or a private mapping has cached.
+    sources, stale = [os.open("file", os.O_RDONLY) for _ in range(51)], 0
+    for i, source in enumerate(sources):
+        memory[:4] = b"%4d" % i
+        stale += read(source) != memory[:4]
+    there("printf old. >cached")
+    source = os.open("cached", os.O_RDONLY)
+    with mmap.mmap(source, 0, mmap.MAP_PRIVATE, mmap.PROT_READ) as private:
+        print(name, "first calls", stale, private[:4], there("printf new. 1<>cached"), read(source))
 
 entries = (1, 6, -1), (4, 0, -1), (16, 6, -1), (32, 0, -1), (2, 6, int(stranger(os.geteuid)))
 write = lambda: tried(lambda: os.write(os.open("file", os.O_WRONLY), b"x"))
