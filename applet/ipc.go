@@ -22,7 +22,7 @@ const bouncing = 50
 
 func newIPC(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ipc",
+		Use: "ipc [COMMAND]",
 		Long: `ipc lists the IPC objects of all nodes: System V objects, POSIX message queues and
 files in /dev/shm, each with its node; sockets and FIFOs in use between nodes; and
 memory mapped on several nodes, with the pages per second that each node recently
@@ -47,6 +47,7 @@ moves their programs to one node.`,
 		},
 	}
 	cmd.Flags().Bool("json", false, "print all details as JSON")
+	cmd.AddCommand(newIPCShm(env))
 	return Manual(cmd, ExitPlain, "migrate(1)")
 }
 

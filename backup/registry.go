@@ -40,7 +40,7 @@ func encodeRegistry(view registry.View) ([]byte, error) {
 // that are gone, or follow from ssi.toml.
 func decisions() []string {
 	return []string{"/sys/number", "/sys/netboot/table", "/sys/netboot/machine", "/sys/lvs/ports",
-		"/sys/sockets/rules", "/sys/loadlevel", api.KeyServices, api.KeyWeb}
+		"/sys/sockets/rules", "/sys/loadlevel", api.KeyServices, api.KeyWeb, api.KeyShmScope}
 }
 
 // lasts reports whether a key belongs into a cluster that is restored.

@@ -55,6 +55,8 @@ func (i Identity) NameOf(configured string) string {
 type founding struct {
 	CAKey  []byte                            `json:"ca_key"` // PEM
 	Tokens map[pki.TokenHash]pki.TokenRecord `json:"tokens,omitempty"`
+	// Settings are the registry keys in which a new cluster differs from one that an earlier release created.
+	Settings map[string]string `json:"settings,omitempty"`
 }
 
 // String keeps the key out of messages.

@@ -17,7 +17,7 @@ import (
 // maxFoundPause is the longest pause between two tries to found the cluster.
 const maxFoundPause = 10 * time.Second
 
-// found writes the secrets of a new cluster into its registry, once this node
+// found writes the secrets and settings of a new cluster into its registry, once this node
 // serves, and then removes the file they came in.
 func (c *Cluster) found(ctx context.Context) {
 	path := filepath.Join(c.cfg.Dir, fileFounding)
@@ -49,6 +49,9 @@ func (c *Cluster) foundOnce(ctx context.Context, f founding) error {
 			mustJSON(number{Hostname: c.cfg.Info.Name, Role: pki.RoleNode, Given: time.Now()}), 0)}
 	for hash, rec := range f.Tokens {
 		ops = append(ops, registry.PutOp(keyToken(hash), mustJSON(rec), 0))
+	}
+	for key, value := range f.Settings {
+		ops = append(ops, registry.PutOp(key, []byte(value), 0))
 	}
 	_, err := c.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(keyCAKey, 0)}, ops...)
 	if errno.Is(err, errno.Exists) {

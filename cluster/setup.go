@@ -16,6 +16,7 @@ import (
 	"ssi/cluster/pki"
 	"ssi/cluster/raftlog"
 	"ssi/cluster/registry"
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/whole"
@@ -68,6 +69,9 @@ func Found(n NewCluster) (Identity, []string, error) {
 		return fail(err)
 	}
 	f := founding{Tokens: map[pki.TokenHash]pki.TokenRecord{}}
+	if n.Registry == nil {
+		f.Settings = map[string]string{api.KeyShmScope: api.ShmAll}
+	}
 	if f.CAKey, err = ca.MarshalKey(); err != nil {
 		return fail(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/ipc/devshm"
 	"ssi/ipc/shared"
 	"ssi/monitor"
 	"ssi/netboot/machine"
@@ -108,6 +109,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil, err
 	}
 	shared.Register(local, c.Registry())
+	devshm.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,

@@ -13,7 +13,7 @@ import (
 )
 
 // Services create names in the tmpfs without asking, and several nodes may have the same node-local name. For user
-// programs a regular file in the root is either shared or node-local: whichever comes second fails with ENOTUNIQ. Both
+// programs a name in the root is either shared or node-local: whichever comes second fails with ENOTUNIQ. Both
 // checks hold the claim of the name, so one of them sees the other's file.
 
 // opLocalName is the Request for the mode of a node-local name in the root.
@@ -41,7 +41,7 @@ func (s *Server) askOthers(ctx context.Context, r *Request) (map[id.Node]*Reply,
 	return replies, nil
 }
 
-// localElsewhere reports whether another node has a node-local regular file under a name, and whether a node runs an
+// localElsewhere reports whether another node has a node-local file under a name, and whether a node runs an
 // earlier release, which does not tell.
 func (q request) localElsewhere(name string) (found, earlier bool, _ error) {
 	replies, err := q.s.askOthers(q.ctx, &Request{Op: uint32(opLocalName), Name: []byte(name)})
@@ -76,7 +76,7 @@ func (q request) checkShared(dir uint64, name string) error {
 
 // checkNewName is checkShared for an existing file, which may be node-local.
 func (q request) checkNewName(node, dir uint64, name string) error {
-	if homeOf(node) == 0 && !q.s.tmpfs.hasMark(node) {
+	if dir != fuse.Root || homeOf(node) == 0 && !q.s.tmpfs.hasMark(node) {
 		return nil
 	}
 	return q.checkShared(dir, name)
@@ -87,31 +87,36 @@ func (t *tmpfs) hasMark(node uint64) (has bool) {
 	return has
 }
 
-// classify is lookup, and reports whether the file is a node-local regular file in the root.
+// classify is lookup, and reports whether the file is a node-local file in the root.
 func (t *tmpfs) classify(dir uint64, name string) (found *Attr, local bool, err error) {
+	t.creating.RLock()
+	defer t.creating.RUnlock()
 	err = t.named(dir, name, func(fd int, a *Attr) error {
-		found, local = a, dir == fuse.Root && a.regular() && !marked(fd)
+		found, local = a, dir == fuse.Root && !marked(fd)
 		return nil
 	})
 	return found, local, err
 }
 
-// findHere returns the file of a name in this node's tmpfs, unless it would hide a shared one.
-func (q request) findHere(dir uint64, name string) (*Attr, error) {
-	a, local, err := q.s.tmpfs.classify(dir, name)
+// findHere returns the file of a name in this node's root, unless it would hide a shared one.
+func (q request) findHere(name string) (*Attr, error) {
+	a, local, err := q.s.tmpfs.classify(fuse.Root, name)
+	if q.s.replacements.await(q.ctx, q.Detach) != nil {
+		return nil, unix.EIO
+	}
 	if local {
-		err = q.checkLocal(name, a.GetNode())
+		err = q.checkLocal(name, a)
 	}
 	return a, err
 }
 
 // checkLocal fails if a node-local file in the root would hide a shared one.
-func (q request) checkLocal(name string, node uint64) error {
-	s, now := q.s, checked{node: node, lives: q.s.otherLives()}
+func (q request) checkLocal(name string, a *Attr) error {
+	s, now := q.s, checked{node: a.GetNode(), lives: q.s.otherLives()}
 	s.mu.Lock()
 	last := s.checked[name]
 	s.mu.Unlock()
-	if last.node == node &&
+	if last.node == now.node &&
 		!slices.ContainsFunc(now.lives, func(l context.Context) bool { return !slices.Contains(last.lives, l) }) {
 		return nil
 	}
@@ -123,7 +128,7 @@ func (q request) checkLocal(name string, node uint64) error {
 	if homeOf(theirs.GetNode()) != 0 {
 		return unix.ENOTUNIQ
 	}
-	if _, earlier, err := q.localElsewhere(name); err != nil || earlier {
+	if _, earlier, err := q.localElsewhere(name); err != nil || earlier && a.regular() {
 		return err
 	}
 	s.mu.Lock()

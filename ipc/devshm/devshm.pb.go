@@ -34,7 +34,7 @@ type Request struct {
 	Offset uint64                 `protobuf:"varint,7,opt,name=offset,proto3" json:"offset,omitempty"`
 	Size   uint64                 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
 	Data   []byte                 `protobuf:"bytes,9,opt,name=data,proto3" json:"data,omitempty"`
-	Attr   *Attr                  `protobuf:"bytes,10,opt,name=attr,proto3" json:"attr,omitempty"` // of Setattr
+	Attr   *Attr                  `protobuf:"bytes,10,opt,name=attr,proto3" json:"attr,omitempty"` // of Setattr, or of a new file
 	Lock   *Lock                  `protobuf:"bytes,11,opt,name=lock,proto3" json:"lock,omitempty"`
 	Tag    uint64                 `protobuf:"varint,12,opt,name=tag,proto3" json:"tag,omitempty"` // identifies a lock request among those of its node
 	// The sender of a lock request raises the epoch when it starts and after each failed call. The home rejects lower
@@ -44,6 +44,7 @@ type Request struct {
 	Uid            uint32  `protobuf:"varint,15,opt,name=uid,proto3" json:"uid,omitempty"`                                             // the user who is charged for a lock
 	Origin         *Origin `protobuf:"bytes,16,opt,name=origin,proto3" json:"origin,omitempty"`                                        // set for a change that must take effect once
 	Only           uint64  `protobuf:"varint,17,opt,name=only,proto3" json:"only,omitempty"`                                           // if set, an Unlink removes no other file than this one
+	Replaced       uint64  `protobuf:"varint,18,opt,name=replaced,proto3" json:"replaced,omitempty"`                                   // the file on another node that a Rename replaces
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -193,6 +194,13 @@ func (x *Request) GetOrigin() *Origin {
 func (x *Request) GetOnly() uint64 {
 	if x != nil {
 		return x.Only
+	}
+	return 0
+}
+
+func (x *Request) GetReplaced() uint64 {
+	if x != nil {
+		return x.Replaced
 	}
 	return 0
 }
@@ -598,6 +606,7 @@ type Attr struct {
 	Mtime         *Time                  `protobuf:"bytes,10,opt,name=mtime,proto3" json:"mtime,omitempty"`
 	Ctime         *Time                  `protobuf:"bytes,11,opt,name=ctime,proto3" json:"ctime,omitempty"`
 	Btime         *Time                  `protobuf:"bytes,12,opt,name=btime,proto3" json:"btime,omitempty"`
+	Creator       uint32                 `protobuf:"varint,13,opt,name=creator,proto3" json:"creator,omitempty"` // the node that has created a FIFO or socket; 0 stands for its home
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +723,13 @@ func (x *Attr) GetBtime() *Time {
 		return x.Btime
 	}
 	return nil
+}
+
+func (x *Attr) GetCreator() uint32 {
+	if x != nil {
+		return x.Creator
+	}
+	return 0
 }
 
 type Time struct {
@@ -868,7 +884,7 @@ var File_ipc_devshm_devshm_proto protoreflect.FileDescriptor
 
 const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\n" +
-	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xbe\x03\n" +
+	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xda\x03\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\rR\x02op\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -887,7 +903,8 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x0fkill_privileges\x18\x0e \x01(\bR\x0ekillPrivileges\x12\x10\n" +
 	"\x03uid\x18\x0f \x01(\rR\x03uid\x12.\n" +
 	"\x06origin\x18\x10 \x01(\v2\x16.ssi.ipc.devshm.OriginR\x06origin\x12\x12\n" +
-	"\x04only\x18\x11 \x01(\x04R\x04only\"\xc1\x01\n" +
+	"\x04only\x18\x11 \x01(\x04R\x04only\x12\x1a\n" +
+	"\breplaced\x18\x12 \x01(\x04R\breplaced\"\xc1\x01\n" +
 	"\x06Origin\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x14\n" +
 	"\x05mount\x18\x02 \x01(\x04R\x05mount\x12\x16\n" +
@@ -922,7 +939,7 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12*\n" +
 	"\x05names\x18\x05 \x03(\v2\x14.ssi.ipc.devshm.NameR\x05names\x12*\n" +
 	"\x05locks\x18\x06 \x03(\v2\x14.ssi.ipc.devshm.LockR\x05locks\x121\n" +
-	"\aoutcome\x18\a \x01(\v2\x17.ssi.ipc.devshm.OutcomeR\aoutcome\"\xd8\x02\n" +
+	"\aoutcome\x18\a \x01(\v2\x17.ssi.ipc.devshm.OutcomeR\aoutcome\"\xf2\x02\n" +
 	"\x04Attr\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
@@ -936,7 +953,8 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x05mtime\x18\n" +
 	" \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05mtime\x12*\n" +
 	"\x05ctime\x18\v \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05ctime\x12*\n" +
-	"\x05btime\x18\f \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05btime\"6\n" +
+	"\x05btime\x18\f \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05btime\x12\x18\n" +
+	"\acreator\x18\r \x01(\rR\acreator\"6\n" +
 	"\x04Time\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x03R\aseconds\x12\x14\n" +
 	"\x05nanos\x18\x02 \x01(\x03R\x05nanos\"D\n" +

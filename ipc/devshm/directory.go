@@ -1,10 +1,8 @@
 package devshm
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
-	"os"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -19,17 +17,21 @@ import (
 func (s *Server) elsewhere(found names.Found) *Attr {
 	a := &Attr{}
 	if found.Node == 0 || found.Node == s.host.Self || proto.Unmarshal(found.Value, a) != nil ||
-		homeOf(a.GetNode()) != found.Node || !a.regular() {
+		homeOf(a.GetNode()) != found.Node {
 		return nil
 	}
 	return a
 }
 
-// find is the file of a name: this node's, if it has one.
+// find returns the file of a name. In the root, that is this node's if it has one.
 func (q request) find(dir uint64, name string) (*Attr, error) {
+	if dir != fuse.Root {
+		reply, err := q.do(homeOf(dir), &Request{Op: uint32(fuse.Lookup), Node: dir, Name: []byte(name)})
+		return reply.GetAttr(), err
+	}
 	for missing := false; ; {
-		a, err := q.findHere(dir, name)
-		if missing || dir != fuse.Root || !errors.Is(err, unix.ENOENT) {
+		a, err := q.findHere(name)
+		if missing || !errors.Is(err, unix.ENOENT) {
 			return a, err
 		}
 		q.Detach()
@@ -69,7 +71,7 @@ func (q request) lookup() error {
 	}
 	a, err := q.find(q.Node, q.Name)
 	// A missing name has needed all nodes anyway. Checking now spares the lookups of a file that is created next.
-	if q.Node == fuse.Root && (a.regular() && err == nil || errors.Is(err, unix.ENOENT)) {
+	if q.Node == fuse.Root && (err == nil || errors.Is(err, unix.ENOENT)) {
 		err = cmp.Or(q.checkUnique(q.Name), err)
 	}
 	if err == nil {
@@ -78,113 +80,17 @@ func (q request) lookup() error {
 	return err
 }
 
-// make makes a file of any kind.
-func (q request) make() (err error) {
-	o := owner{q.UID, q.GID, unix.S_IFLNK}
-	if q.Op != fuse.Symlink {
-		o.mode = q.inherit()
-	}
-	if q.Op == fuse.Mkdir {
-		o.mode |= unix.S_IFDIR
-	}
-	if o.mode&unix.S_IFMT == unix.S_IFREG {
-		return q.create(o)
-	}
-	a, err := q.s.tmpfs.make(q.Node, q.Name, o, q.Resent, func(dir int) error {
-		return q.s.tmpfs.changeName(q.origin, q.Node, q.Name, 0, func() error {
-			switch q.Op {
-			case fuse.Symlink:
-				return unix.Symlinkat(q.Name2, dir, q.Name)
-			case fuse.Mkdir:
-				return unix.Mkdirat(dir, q.Name, 0)
-			}
-			return unix.Mknodat(dir, q.Name, o.mode&unix.S_IFMT, int(q.OpenIn().Rdev))
-		})
-	})
-	if err == nil {
-		q.Entry(q.s.entry(a))
-	}
-	return err
-}
-
-// create makes a regular file.
-func (q request) create(o owner) error {
-	if earlier, _, err := q.earlierOutcome(false); err != nil {
-		return err
-	} else if earlier != nil {
-		return q.recreate(earlier.GetAfter())
-	}
-	name, taken := "", unix.EEXIST
-	if q.Op == fuse.Create && q.OpenIn().Flags&unix.O_EXCL == 0 {
-		taken = unix.ESTALE // the kernel begins anew, and looks at the permissions of what it finds
-	}
-	if q.Op != fuse.Tmpfile {
-		existing, release, err := q.claim(q.Node, q.Name)
-		if err != nil {
-			return err
-		}
-		defer release()
-		if existing != nil {
-			return taken
-		}
-		if err := q.checkShared(q.Node, q.Name); err != nil {
-			return err
-		}
-		name = q.Name
-	}
-	if q.Op != fuse.Mknod && !q.s.held.hasRoom(o.uid) { // before the name appears
-		return unix.ENFILE
-	}
-	file, a, err := q.s.tmpfs.create(q.origin, q.Node, name, o)
-	if errors.Is(err, unix.EEXIST) {
-		return taken
-	} else if err != nil {
-		return err
-	}
-	return q.created(file, a)
-}
-
-// recreate answers a request whose file the previous daemon has created. If the file has been removed since, the error
-// is ESTALE, and the kernel starts again.
-func (q request) recreate(node uint64) error {
-	a, err := q.s.tmpfs.stat(node)
-	if err != nil {
-		return err
-	}
-	file, err := q.s.tmpfs.open(node)
-	if err != nil {
-		return err
-	}
-	return q.created(file, a)
-}
-
-// created answers a request with a new file, and takes ownership of that.
-func (q request) created(file *os.File, a *Attr) error {
-	if q.Op == fuse.Mknod {
-		q.Entry(q.s.entry(a))
-		return file.Close()
-	}
-	given := false
-	opened, err := q.s.opened(a.GetNode(), func() (*os.File, error) {
-		given = true
-		return file, nil
-	})
-	if !given { // another node has opened it already
-		_ = file.Close()
-	}
-	if err == nil {
-		q.Created(q.s.entry(a), opened)
-	}
-	return err
-}
-
 func (q request) remove() error {
-	if earlier, _, err := q.earlierOutcome(q.Node == fuse.Root); earlier != nil || err != nil {
+	if earlier, _, err := q.earlierOutcome(q.Node == fuse.Root || homeOf(q.Node) != 0); earlier != nil || err != nil {
 		return err
 	}
 	r := &Request{Op: uint32(fuse.Unlink), Node: q.Node, Name: []byte(q.Name), Origin: q.origin}
 	if q.Op == fuse.Rmdir {
 		r.Flags = unix.AT_REMOVEDIR
+	}
+	if q.Node != fuse.Root {
+		_, err := q.do(homeOf(q.Node), r)
+		return err
 	}
 	for tried := uint64(0); ; { // a rename may give the name to another node's file
 		a, err := q.find(q.Node, q.Name)
@@ -226,7 +132,7 @@ func (q request) lockRename() (unlock func(), _ error) {
 	return unlock, nil
 }
 
-// rename leaves a file at its home. If another node has the new name, that loses it just afterwards.
+// rename leaves a file at its home. See replace.go for a new name that another node has.
 func (q request) rename() error {
 	to := q.NodeIn()
 	unlock, err := q.lockRename()
@@ -234,7 +140,7 @@ func (q request) rename() error {
 		return err
 	}
 	defer unlock()
-	if earlier, home, err := q.earlierOutcome(to.Node == fuse.Root); err != nil {
+	if earlier, home, err := q.earlierOutcome(to.Node == fuse.Root || homeOf(to.Node) != 0); err != nil {
 		return err
 	} else if earlier != nil {
 		q.s.names.Moved(q.Name2)
@@ -242,68 +148,93 @@ func (q request) rename() error {
 		if replaced != 0 && !q.s.repeatable(q.ctx, homeOf(replaced), &Request{Only: replaced}) {
 			return unix.EIO
 		}
-		return q.finishRename(home, replaced)
+		moved, _ := q.find(to.Node, q.Name2) // it may have been renamed again, which is reported separately
+		return cmp.Or(q.finishRename(home, replaced), q.reportMove(moved))
 	}
 	moved, err := q.find(q.Node, q.Name)
 	if err != nil {
 		return err
 	}
 	home := homeOf(moved.GetNode())
+	if to.Node != fuse.Root && homeOf(to.Node) != home {
+		return unix.EXDEV
+	}
 	replaced, release, err := q.claim(to.Node, q.Name2)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if homeOf(replaced.GetNode()) == 0 {
+	if to.Node == fuse.Root && homeOf(replaced.GetNode()) == 0 {
 		replaced, _ = q.s.tmpfs.lookup(to.Node, q.Name2)
 	}
-	apart := replaced != nil && homeOf(replaced.GetNode()) != home
-	switch {
-	case home != 0 && to.Node != fuse.Root, apart && to.Flags&unix.RENAME_EXCHANGE != 0:
-		return unix.EXDEV
-	case apart && to.Flags&unix.RENAME_NOREPLACE != 0:
-		return unix.EEXIST
+	if homeOf(replaced.GetNode()) == home {
+		replaced = nil
 	}
-	if err := q.checkNewName(moved.GetNode(), to.Node, q.Name2); err != nil {
+	if err := cmp.Or(q.checkReplace(moved, replaced), q.checkNewName(moved.GetNode(), to.Node, q.Name2)); err != nil {
 		return err
 	}
-	if !apart {
-		replaced = nil
-	} else if q.origin != nil {
+	if q.origin != nil {
 		q.origin.Replaced = replaced.GetNode()
 	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
-		Name2: []byte(q.Name2), Flags: to.Flags, Origin: q.origin})
-	if home != 0 || apart {
+		Name2: []byte(q.Name2), Flags: to.Flags, Origin: q.origin, Replaced: q.s.global(replaced.GetNode())})
+	if to.Node == fuse.Root && (home != 0 || replaced != nil) {
 		q.s.names.Moved(q.Name2)
 	}
 	if err != nil {
 		return err
 	}
-	return q.finishRename(home, replaced.GetNode())
+	return cmp.Or(q.finishRename(home, replaced.GetNode()), q.reportMove(moved))
 }
 
-// finishRename follows the Rename at a home node. replaced is the file that has the new name on another node, or 0.
+// checkReplace fails if a rename cannot replace a file of another home, which may be nil.
+func (q request) checkReplace(moved, replaced *Attr) error {
+	switch flags := q.NodeIn().Flags; {
+	case replaced == nil:
+		return nil
+	case flags&unix.RENAME_EXCHANGE != 0:
+		return unix.EXDEV
+	case flags&unix.RENAME_NOREPLACE != 0:
+		return unix.EEXIST
+	case moved.kind() != unix.S_IFDIR && replaced.kind() != unix.S_IFDIR:
+		return nil
+	case moved.kind() != unix.S_IFDIR:
+		return unix.EISDIR
+	case replaced.kind() != unix.S_IFDIR:
+		return unix.ENOTDIR
+	}
+	if dir, _ := q.s.readDir(q.ctx, homeOf(replaced.GetNode()), replaced.GetNode()); len(dir.GetNames()) > 0 {
+		return unix.ENOTEMPTY
+	}
+	return unix.EXDEV // nothing would keep it empty
+}
+
+// finishRename follows the Rename at a home node. replaced is the file that had the new name on another node, or 0.
 // It is safe to repeat.
 func (q request) finishRename(home id.Node, replaced uint64) (err error) {
 	to := q.NodeIn()
-	if home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
-		_, err = q.s.tmpfs.make(q.Node, q.Name, owner{q.UID, q.GID, unix.S_IFCHR}, q.Resent,
-			func(int) error { return nil })
+	if to.Flags&unix.RENAME_EXCHANGE != 0 {
+		other, _ := q.find(q.Node, q.Name) // as in rename
+		return q.reportMove(other)
 	}
-	if err == nil && replaced != 0 {
-		_, err = q.do(homeOf(replaced),
-			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2), Only: replaced})
-		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) { // the file or its node is gone already
-			return nil
+	if to.Flags&unix.RENAME_WHITEOUT != 0 {
+		r := &Request{Op: uint32(opWhiteout), Node: q.Node, Name: []byte(q.Name),
+			Attr: &Attr{Uid: q.UID, Gid: q.GID, Mode: unix.S_IFCHR}}
+		if err = q.applyScope(r); err == nil {
+			_, err = q.do(home, r)
 		}
 	}
-	return err
+	// The home has not removed the replaced file if that is node-local, or if the home runs an earlier release.
+	if unlessGone(err) == nil && replaced != 0 && home != 0 {
+		_, err = q.do(homeOf(replaced),
+			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2), Only: replaced})
+	}
+	return unlessGone(err)
 }
 
 func (q request) link() error {
 	node := q.NodeIn().Node
-	if homeOf(node) != 0 && q.Node != fuse.Root {
+	if q.Node != fuse.Root && homeOf(q.Node) != homeOf(node) {
 		return unix.EXDEV
 	}
 	if earlier, _, err := q.earlierOutcome(homeOf(node) != 0); err != nil {
@@ -320,7 +251,7 @@ func (q request) link() error {
 		return err
 	}
 	defer release()
-	if _, err := q.s.tmpfs.lookup(q.Node, q.Name); existing != nil || err == nil {
+	if existing != nil || q.Node == fuse.Root && q.s.tmpfs.nodeNamed(q.Node, q.Name) != 0 {
 		return unix.EEXIST
 	}
 	if err := q.checkNewName(node, q.Node, q.Name); err != nil {
@@ -335,68 +266,4 @@ func (q request) link() error {
 		q.Entry(q.s.entry(reply.GetAttr()))
 	}
 	return err
-}
-
-// list serves an open directory, as it was when its beginning was read.
-func (q request) list() error {
-	s := q.s
-	s.mu.Lock()
-	switch q.Op {
-	case fuse.Opendir:
-		defer s.mu.Unlock()
-		q.Opened(fuse.Opened{Handle: s.newHandle()})
-		return nil
-	case fuse.Releasedir:
-		defer s.mu.Unlock()
-		delete(s.listings, q.CloseIn().Handle)
-		return nil
-	}
-	in := q.IO()
-	all := s.listings[in.Handle]
-	s.mu.Unlock()
-	if all == nil || in.Offset == 0 {
-		var err error
-		if all, err = q.listing(); err != nil {
-			return err
-		}
-		s.mu.Lock()
-		s.listings[in.Handle] = all
-		s.mu.Unlock()
-	}
-	l := q.Listing()
-	for i := in.Offset; i < uint64(len(all)); i++ {
-		a := all[i].GetAttr()
-		if !l.Add(&fuse.Dirent{Name: string(all[i].GetName()), Node: s.inode(a.GetNode()), Off: i + 1,
-			Type: a.GetMode() & unix.S_IFMT}, nil) {
-			break
-		}
-	}
-	l.Send()
-	return nil
-}
-
-// listing is the names in the directory.
-func (q request) listing() (all []*Name, err error) {
-	q.Detach()
-	own, err := q.s.tmpfs.names(q.Node)
-	for _, name := range own {
-		if a, err := q.s.tmpfs.lookup(q.Node, name); err == nil {
-			all = append(all, &Name{Name: []byte(name), Attr: &Attr{Node: a.GetNode(), Mode: a.GetMode()}})
-		}
-	}
-	if q.Node == fuse.Root {
-		theirs, err := q.s.askOthers(q.ctx, &Request{Op: uint32(fuse.Readdir)})
-		if err != nil {
-			return nil, err
-		}
-		for _, reply := range theirs {
-			all = append(all, reply.GetNames()...)
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *Name) int { return bytes.Compare(a.GetName(), b.GetName()) })
-	all = slices.CompactFunc(all, func(a, b *Name) bool { return bytes.Equal(a.GetName(), b.GetName()) })
-	parent, unknown := q.s.tmpfs.parent(q.Node)
-	dots := []*Name{{Name: []byte("."), Attr: &Attr{Node: q.Node, Mode: unix.S_IFDIR}},
-		{Name: []byte(".."), Attr: &Attr{Node: parent, Mode: unix.S_IFDIR}}}
-	return append(dots, all...), cmp.Or(err, unknown)
 }

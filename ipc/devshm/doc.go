@@ -1,9 +1,9 @@
 // Package devshm shares the files in /dev/shm, such as those created by shm_open(3) and sem_open(3), between all
 // nodes.
 //
-// User processes see a FUSE file system mounted over the node's own tmpfs, which stores the contents. A regular file
-// that they create directly in /dev/shm is visible on all nodes (package names). Its home node is the node whose tmpfs
-// stores it. Everything else is node-local: directories and their contents, sockets, and files created by services.
+// User processes see a FUSE file system mounted over the node's own tmpfs, which stores the contents. A name that
+// they create directly in /dev/shm is visible on all nodes (package names; but see scope.go). Its home is the node
+// whose tmpfs stores it, with everything below it. The names that services create there are node-local (conflicts.go).
 //
 // Only sizes are cached (size.go). The home node executes every file operation (Request), including local operations.
 // Only mappings bypass this package. On the home node, the kernel maps the tmpfs file directly (FUSE passthrough).
@@ -20,12 +20,13 @@
 // # Goroutines and locks
 //
 // Run has one goroutine that reads and answers kernel requests; a new goroutine replaces it when it must wait for
-// another node. One goroutine invalidates dentries, one releases dsm objects, one expires locks, and one answers
-// fanotify(7) events with up to maxGuarded helpers.
+// another node. One goroutine each invalidates dentries, looks up moved directories, removes replaced files, follows
+// the lease, releases dsm objects and expires locks. One answers fanotify(7) events with up to maxGuarded helpers.
 //
 // file.solo is acquired first. Server.sharing and Server.appending are acquired before the lock of package dsm.
-// Server.sharing and Server.appending are acquired before outcomeTable.mu. That, lockTable.mu and Server.mu are
-// acquired before held.mu. duplicates.surveying is acquired before Server.mu. All others are leaf locks.
+// replacements.mu is acquired before tmpfs.creating. All four are acquired before outcomeTable.mu. That, lockTable.mu
+// and Server.mu are acquired before held.mu. duplicates.surveying is acquired before Server.mu. All others are leaf
+// locks.
 //
 // # Limits
 //

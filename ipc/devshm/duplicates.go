@@ -1,7 +1,6 @@
 package devshm
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -11,9 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cluster/iod"
 	"ssi/internal/errno"
-	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
@@ -24,9 +21,6 @@ import (
 // opSettle is the Request that waits until a node has reached Request.Epoch of the membership, and has finished the
 // changes of names that it has begun.
 const opSettle = opShare + 17
-
-// namesPerReply keeps a list of names below ics.MaxMessage.
-const namesPerReply = 8192
 
 // survey is the result of such a comparison. It does not change.
 type survey struct {
@@ -55,13 +49,12 @@ func (s *Server) otherLives() (lives []context.Context) {
 	return lives
 }
 
-// lastSurvey returns the last survey, and whether it shows that a name has at most one file. A node that is cut off
-// cannot repeat it, and continues to serve its own files.
+// lastSurvey returns the last survey, and whether it shows that a name has at most one file.
 func (s *Server) lastSurvey(name string) (last survey, unique bool) {
 	s.mu.Lock()
 	last = s.duplicates.last
 	s.mu.Unlock()
-	return last, last.files[name] == nil && (last.covers(s.otherLives()) || !s.host.Serves())
+	return last, last.files[name] == nil && last.covers(s.otherLives())
 }
 
 // checkUnique fails if two nodes have a shared file under a name in the root. A rename between nodes causes that
@@ -114,40 +107,15 @@ func (s *Server) surveyNames(ctx context.Context) (survey, error) {
 	if _, err := s.askOthers(ctx, &Request{Op: uint32(opSettle), Epoch: epoch}); err != nil {
 		return found, err
 	}
-	lists, err := iod.All(s.host, func(n id.Node) ([]*Name, error) { return s.namesOf(ctx, n) })
-	for _, list := range append(slices.Collect(maps.Values(lists)), s.listShared()) {
-		for _, n := range list {
-			name, node := string(n.GetName()), n.GetAttr().GetNode()
-			if !slices.Contains(found.files[name], node) {
-				found.files[name] = append(found.files[name], node)
-			}
+	theirs, err := s.namesElsewhere(ctx)
+	for _, n := range append(theirs, s.listShared(false)...) {
+		name, node := string(n.GetName()), n.GetAttr().GetNode()
+		if !slices.Contains(found.files[name], node) {
+			found.files[name] = append(found.files[name], node)
 		}
 	}
 	maps.DeleteFunc(found.files, func(_ string, nodes []uint64) bool { return len(nodes) < 2 })
 	return found, err
-}
-
-// namesOf returns the shared names of another node. An earlier release sends them all in its first reply.
-func (s *Server) namesOf(ctx context.Context, n id.Node) (all []*Name, _ error) {
-	r := &Request{Op: uint32(fuse.Readdir), Size: namesPerReply}
-	for {
-		reply := &Reply{}
-		err := s.host.Call(ctx, n, methodDo, r, reply)
-		if all = append(all, reply.GetNames()...); err != nil || reply.GetCount() == 0 || len(reply.GetNames()) == 0 {
-			return all, err
-		}
-		r.Name = all[len(all)-1].GetName()
-	}
-}
-
-// pageOf answers Readdir with the first r.Size names after r.Name, or all if r.Size is 0. Count is how many remain.
-func pageOf(all []*Name, r *Request) *Reply {
-	all = slices.DeleteFunc(all, func(n *Name) bool { return bytes.Compare(n.GetName(), r.GetName()) <= 0 })
-	slices.SortFunc(all, func(a, b *Name) int { return bytes.Compare(a.GetName(), b.GetName()) })
-	if size := r.GetSize(); size > 0 && size < uint64(len(all)) {
-		return &Reply{Names: all[:size], Count: uint64(len(all)) - size}
-	}
-	return &Reply{Names: all}
 }
 
 // beginClaim makes settle wait until end is called.

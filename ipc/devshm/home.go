@@ -1,6 +1,7 @@
 package devshm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -40,7 +41,7 @@ func plain(name string) bool {
 
 // tell makes of the attributes of a file what other nodes are told.
 func (s *Server) tell(a *Attr) *Attr {
-	if a != nil {
+	if a != nil && a.GetNode() != fuse.Root {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if len(s.told) >= maxTold {
@@ -54,6 +55,9 @@ func (s *Server) tell(a *Attr) *Attr {
 
 // own is the ID here of what another node was told, or 0.
 func (s *Server) own(told uint64) uint64 {
+	if told == fuse.Root {
+		return told
+	}
 	s.mu.Lock()
 	node := s.told[told]
 	s.mu.Unlock()
@@ -64,87 +68,149 @@ func (s *Server) own(told uint64) uint64 {
 	if node != 0 {
 		return node
 	}
-	_ = s.listShared() // an earlier role has told it
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.told[told]
-}
-
-func (s *Server) listShared() (all []*Name) {
-	names, _ := s.tmpfs.names(fuse.Root)
-	for _, name := range names {
-		if a := s.tmpfs.shared(name); a != nil {
-			all = append(all, &Name{Name: []byte(name), Attr: s.tell(a)})
+	for high := range uint64(foreignBit >> homeShift) { // the bits of the generation that the ID lacks
+		node = high<<homeShift | told&(1<<homeShift-1)
+		if a, err := s.tmpfs.stat(node); err == nil && is(node) {
+			s.tell(a)
+			return node
 		}
 	}
-	return all
+	return 0
 }
+
+// belowRoot is added to the operation of a Request that names a directory other than the root. Release e6d5524d, to
+// which a home may have been downgraded, would apply it to the root.
+const belowRoot = 1 << 17
+
+// forWire returns a request as it is sent to another node.
+func forWire(r *Request) *Request {
+	op := fuse.Op(r.GetOp())
+	if r.GetNode2() > fuse.Root ||
+		r.GetNode() > fuse.Root && (op == fuse.Readdir || op == fuse.Unlink || op == fuse.Rename) {
+		r = proto.CloneOf(r)
+		r.Op |= belowRoot
+	}
+	return r
+}
+
+func failure(err error) *Reply { return &Reply{Errno: uint32(sys.Errno(err))} }
 
 // serve does a request of another node.
 func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
-	op, life := fuse.Op(r.GetOp()), s.host.Life(ics.Caller(ctx).Node)
-	fail := func(e error) (*Reply, error) { return &Reply{Errno: uint32(sys.Errno(e))}, nil }
+	r.Op &^= belowRoot
+	op, from := fuse.Op(r.GetOp()), ics.Caller(ctx).Node
 	switch {
 	case op == opLocalName:
 		return s.serveLocalName(string(r.GetName())), nil
 	case s.serves.Err() != nil:
-		return fail(unix.ESTALE)
-	case op == opGrown && homeOf(r.GetNode()) == ics.Caller(ctx).Node:
+		return failure(unix.ESTALE), nil
+	case op == opGrown && homeOf(r.GetNode()) == from:
 		defer s.noteResized(r.GetNode())
-		return fail(s.raiseSize(ctx, r.GetNode(), r.GetSize()))
-	case op == fuse.Readdir:
-		return pageOf(s.listShared(), r), nil
+		return failure(s.raiseSize(ctx, r.GetNode(), r.GetSize())), nil
 	case op == opOutcome:
 		return s.serveOutcome(r.GetOrigin()), nil
 	case op == opSettle:
 		return &Reply{}, s.settle(ctx, r.GetEpoch())
-	case (op == fuse.Rename || op == fuse.Link) && !plain(string(r.GetName2())):
-		return fail(unix.EINVAL)
+	case op == opMoved:
+		return &Reply{}, s.serveMoved(ctx, r.GetNode())
 	case op == fuse.Unlink || op == fuse.Rename:
 		if earlier, err := s.tmpfs.outcomes.find(r.GetOrigin()); earlier != nil || err != nil {
-			return fail(err)
-		}
-		if !plain(string(r.GetName())) || s.tmpfs.shared(string(r.GetName())) == nil {
-			return fail(unix.ENOENT)
-		}
-		r.Node = fuse.Root
-		s.names.Moved(string(r.GetName())) // the caller may have given the name to another node's file
-		defer s.forgetName(string(r.GetName()))
-	default:
-		if r.Node = s.own(r.GetNode()); r.GetNode() == 0 {
-			return fail(unix.ESTALE)
+			return failure(err), s.replacements.await(ctx, func() {})
 		}
 	}
-	if r.Node2 = fuse.Root; op == fuse.Rename {
-		if _, err := s.tmpfs.lookup(fuse.Root, string(r.GetName2())); err == nil &&
-			s.tmpfs.shared(string(r.GetName2())) == nil {
-			return fail(unix.EEXIST) // it is this node's own, of which the caller's kernel knows nothing
-		}
-		defer s.forgetName(string(r.GetName2()))
+	if err := s.resolve(r); err != nil {
+		return failure(err), nil
 	}
 	if s.excludeMappers(ctx, op, r.GetNode()) != nil {
-		return fail(unix.EIO)
+		return failure(unix.EIO), nil
 	}
-	switch node := r.GetNode(); op {
+	switch node, life := r.GetNode(), s.host.Life(from); op {
 	case opShare:
-		return fail(s.share(node))
+		return failure(s.share(node)), nil
+	case fuse.Readdir:
+		return s.serveList(r), s.replacements.await(ctx, func() {})
+	case fuse.Create, fuse.Tmpfile, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
+		return s.serveCreate(life, from, r), nil
+	case fuse.Unlink, fuse.Rename, fuse.Link:
+		return s.serveNameChange(ctx, from, r), nil
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw, opListLocks, opInterrupt, opReserve:
 		limited, cancel := context.WithTimeout(ctx, lockWaitTime)
 		defer cancel()
-		return s.serveLock(limited, ics.Caller(ctx).Node, r, func() {}), nil
+		return s.serveLock(limited, from, r, func() {}), nil
 	case fuse.Release:
 		s.held.removeOther(life, node)
 		return &Reply{}, nil
 	case fuse.Open:
 		if err := s.held.hold(node, func() (*os.File, error) { return s.tmpfs.open(node) },
 			func(f *file) { s.held.addOther(life, node, f) }); err != nil {
-			return fail(err)
+			return failure(err), nil
 		}
 		r.Op = uint32(fuse.Getattr) // the file may have grown since the lookup
 	}
-	reply := s.execute(ctx, ics.Caller(ctx).Node, r, func() {})
+	reply := s.execute(ctx, from, r, func() {})
 	s.tell(reply.GetAttr())
 	return reply, nil
+}
+
+// resolve checks the names in another node's request, and replaces its IDs with this node's.
+func (s *Server) resolve(r *Request) error {
+	r.Node, r.Node2 = s.own(cmp.Or(r.GetNode(), fuse.Root)), s.own(cmp.Or(r.GetNode2(), fuse.Root))
+	if r.GetNode() == 0 || r.GetNode2() == 0 {
+		return unix.ESTALE
+	}
+	name, name2, valid := plain(string(r.GetName())), plain(string(r.GetName2())), r.GetNode() != fuse.Root
+	switch fuse.Op(r.GetOp()) {
+	case fuse.Readdir:
+		valid = true
+	case fuse.Unlink, opWhiteout:
+		valid = name
+	case fuse.Rename:
+		valid = name && name2
+	case fuse.Link:
+		valid = valid && name2
+	case fuse.Lookup, fuse.Create, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
+		valid = valid && name
+	case fuse.Tmpfile:
+		r.Name = nil
+	}
+	if !valid {
+		return unix.EINVAL
+	}
+	return nil
+}
+
+// serveNameChange executes another node's Unlink, Rename or Link.
+func (s *Server) serveNameChange(ctx context.Context, from id.Node, r *Request) *Reply {
+	op, name := fuse.Op(r.GetOp()), string(r.GetName())
+	a, local, err := &Attr{Node: r.GetNode()}, false, error(nil)
+	if op != fuse.Link {
+		if a, local, err = s.tmpfs.classify(r.GetNode(), name); local || err != nil {
+			return failure(cmp.Or[error](err, unix.ENOENT))
+		}
+	}
+	if r.GetNode() == fuse.Root {
+		s.names.Moved(name) // the caller may have given the name to another node's file
+	}
+	if op != fuse.Unlink {
+		if _, local, _ = s.tmpfs.classify(r.GetNode2(), string(r.GetName2())); local {
+			return failure(unix.EEXIST) // the caller's kernel knows nothing of that file
+		}
+		if !s.tmpfs.hasMark(a.GetNode()) { // a service has created it in a shared directory
+			if err := s.tmpfs.with(a.GetNode(), func(fd int) error { return setMark(fd, s.host.Self) }); err != nil {
+				return failure(err)
+			}
+		}
+	}
+	reply := s.execute(ctx, from, r, func() {})
+	switch s.tell(reply.GetAttr()); {
+	case reply.err() != nil:
+	case op == fuse.Unlink:
+		s.forgetName(r.GetNode(), r.GetName())
+	case op == fuse.Rename && a.kind() != unix.S_IFDIR: // a directory would lose its path
+		s.forgetName(r.GetNode(), r.GetName())
+		s.forgetName(r.GetNode2(), r.GetName2())
+	}
+	return reply
 }
 
 // findOpeners asks which of the files of an earlier role the other nodes have open. Each counts as open there until
@@ -189,7 +255,7 @@ func (s *Server) openHere(_ context.Context, all *Files) (*Files, error) {
 func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking func()) *Reply {
 	reply, node := &Reply{}, r.GetNode()
 	var err error
-	switch op := fuse.Op(r.GetOp()); op {
+	switch fuse.Op(r.GetOp()) {
 	case fuse.Getattr:
 		// The pages of a shared file may be elsewhere, and tar(1) does not read a file without blocks.
 		shared := s.hasObject(node)
@@ -214,18 +280,43 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 		reply.Data, err = s.serveXattr(r)
 	case fuse.Ioctl:
 		reply.Data, err = s.serveFlags(r)
-	case fuse.Unlink:
-		err = s.unlink(r)
-	case fuse.Rename, fuse.Link:
-		err = s.giveName(r)
-		if err == nil && op == fuse.Link {
-			reply.Attr, err = s.tmpfs.stat(node)
-		}
+	case fuse.Readlink:
+		reply.Data, err = s.tmpfs.readlink(node)
+	case opPath:
+		var path string
+		path, err = s.tmpfs.path(node)
+		reply.Data = []byte(path)
+	case opWhiteout:
+		_, err = s.tmpfs.createSpecial(from, r, true)
+	case fuse.Lookup, fuse.Unlink, fuse.Rename, fuse.Link:
+		reply.Attr, err = s.useName(ctx, r, blocking)
 	default:
 		err = unix.ENOSYS
 	}
 	reply.Errno = uint32(sys.Errno(err))
 	return reply
+}
+
+// useName executes a Lookup, Unlink, Rename or Link.
+func (s *Server) useName(ctx context.Context, r *Request, blocking func()) (a *Attr, err error) {
+	switch op := fuse.Op(r.GetOp()); {
+	case op == fuse.Lookup:
+		a, _, err = s.tmpfs.classify(r.GetNode(), string(r.GetName()))
+	case op == fuse.Unlink && r.GetOnly() != 0: // two homes must not wait for each other's replacements
+		return nil, s.unlink(r)
+	case op == fuse.Unlink:
+		err = s.unlink(r)
+	case r.GetReplaced() != 0:
+		return nil, s.replace(ctx, r, blocking)
+	default:
+		if err = s.giveName(r); err == nil && op == fuse.Link {
+			a, err = s.tmpfs.stat(r.GetNode())
+		}
+	}
+	if s.replacements.await(ctx, blocking) != nil {
+		return nil, unix.EIO
+	}
+	return a, err
 }
 
 // unlink executes an Unlink.
@@ -235,6 +326,8 @@ func (s *Server) unlink(r *Request) error {
 		return unix.ENOENT
 	}
 	s.pin(dir, name)
+	s.tmpfs.creating.RLock()
+	defer s.tmpfs.creating.RUnlock()
 	return s.tmpfs.changeName(r.GetOrigin(), dir, name, 0, func() error {
 		return s.tmpfs.with(dir, func(fd int) error { return unix.Unlinkat(fd, name, int(r.GetFlags())) })
 	})
@@ -248,6 +341,8 @@ func (s *Server) giveName(r *Request) error {
 		s.pin(r.GetNode2(), name2)
 		file = s.tmpfs.nodeNamed(r.GetNode(), name)
 	}
+	s.tmpfs.creating.RLock()
+	defer s.tmpfs.creating.RUnlock()
 	return s.tmpfs.changeName(r.GetOrigin(), r.GetNode2(), name2, file, func() error {
 		return s.tmpfs.with(r.GetNode(), func(from int) error {
 			return s.tmpfs.with(r.GetNode2(), func(to int) error {
@@ -273,12 +368,4 @@ func (s *Server) pin(dir uint64, name string) {
 		}
 		return nil
 	})
-}
-
-// forgetName has the kernel forget a name that another node has changed, and so the file if nobody uses it.
-func (s *Server) forgetName(name string) {
-	select {
-	case s.changed <- name:
-	default: // it does so when it looks again
-	}
 }

@@ -34,6 +34,14 @@ func foreign(home id.Node, node uint64) uint64 {
 	return foreignBit | uint64(home)<<homeShift | node&(1<<homeShift-1)
 }
 
+// global returns the ID by which nodes name a file to each other. 0 and the root stay the same.
+func (s *Server) global(node uint64) uint64 {
+	if node <= fuse.Root {
+		return node
+	}
+	return foreign(cmp.Or(homeOf(node), s.host.Self), node)
+}
+
 // A handle of tmpfs is the generation, and the inode number in two halves: shmem_encode_fh in mm/shmem.c.
 const handleType, handleSize = 1, 12
 
@@ -68,12 +76,20 @@ func describe(fd int, node uint64) (*Attr, error) {
 		return nil, err
 	}
 	at := func(t unix.StatxTimestamp) *Time { return &Time{Seconds: t.Sec, Nanos: int64(t.Nsec)} }
-	return &Attr{Node: node, Size: st.Size, Blocks: st.Blocks, Mode: uint32(st.Mode), Links: st.Nlink,
+	a := &Attr{Node: node, Size: st.Size, Blocks: st.Blocks, Mode: uint32(st.Mode), Links: st.Nlink,
 		Uid: st.Uid, Gid: st.Gid, Rdev: uint32(unix.Mkdev(st.Rdev_major, st.Rdev_minor)),
-		Atime: at(st.Atime), Mtime: at(st.Mtime), Ctime: at(st.Ctime), Btime: at(st.Btime)}, nil
+		Atime: at(st.Atime), Mtime: at(st.Mtime), Ctime: at(st.Ctime), Btime: at(st.Btime)}
+	if a.endpoint() {
+		var creator [1]byte
+		_, _ = unix.Getxattr(pathOf(fd), mark, creator[:]) // the file of a service has none
+		a.Creator = uint32(creator[0])
+	}
+	return a, nil
 }
 
-func (a *Attr) regular() bool { return a.GetMode()&unix.S_IFMT == unix.S_IFREG }
+func (a *Attr) kind() uint32 { return a.GetMode() & unix.S_IFMT }
+
+func (a *Attr) regular() bool { return a.kind() == unix.S_IFREG }
 
 // inode returns the inode number that users see, which is the same on all nodes. The home has bits 25 to 31, so that
 // the first 2^25 files created in a tmpfs have numbers that 32-bit programs accept.

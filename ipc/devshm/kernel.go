@@ -36,8 +36,11 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	if homeOf(r.Node) != 0 && r.Op != fuse.Flush {
 		r.Detach()
 	}
-	defer s.beginChange(q.changesFile())()
-	err := q.checkHolder()
+	err := q.awaitLease()
+	if err == nil {
+		defer s.beginChange(q.changesFile())()
+		err = q.checkHolder()
+	}
 	if err == nil {
 		err = q.dispatch()
 	}
@@ -106,12 +109,17 @@ type request struct {
 
 // do has a request done at a home; 0 is this node.
 func (q request) do(home id.Node, r *Request) (*Reply, error) {
+	return q.s.do(q.ctx, home, r, q.Detach)
+}
+
+// do is request.do for any caller. It calls blocking before it waits.
+func (s *Server) do(ctx context.Context, home id.Node, r *Request, blocking func()) (*Reply, error) {
 	if home == 0 {
-		reply := q.s.execute(q.ctx, q.s.host.Self, r, q.Detach)
+		reply := s.execute(ctx, s.host.Self, r, blocking)
 		return reply, reply.err()
 	}
-	q.Detach()
-	return q.s.ask(q.ctx, home, r)
+	blocking()
+	return s.ask(ctx, home, r)
 }
 
 func (r *Reply) err() error {
@@ -130,9 +138,11 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 		s.lostLocks(r.GetNode()):
 		return nil, unix.EIO
 	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link,
-		op == fuse.Setxattr, op == fuse.Removexattr:
-		err = s.askOnce(ctx, home, r, reply)
-	case op == fuse.Write, op == fuse.Setattr, op == fuse.Fallocate: // a late repetition could undo later changes
+		op == fuse.Setxattr, op == fuse.Removexattr, op == fuse.Create, op == fuse.Mknod, op == fuse.Mkdir,
+		op == fuse.Symlink:
+		err = s.askOnce(ctx, home, forWire(r), reply)
+	case op == fuse.Write, op == fuse.Setattr, op == fuse.Fallocate, op == fuse.Tmpfile:
+		// A late repetition could undo later changes, or leave a file open.
 		err = s.host.OnceUnlessRestarted(ctx, home, methodDo, r, reply)
 	default:
 		err = s.host.Call(ctx, home, methodDo, r, reply)
@@ -168,8 +178,14 @@ func (q request) attributes() error {
 		}
 	}
 	reply, err := q.do(homeOf(q.Node), r)
+	if err == nil && q.Op == fuse.Getattr {
+		err = q.checkEndpoint(reply.GetAttr())
+	}
 	if err != nil {
 		return err
+	}
+	if q.Node == fuse.Root && len(q.s.host.Others()) > 0 {
+		reply.Attr.Links = 1 // tells fts(3) and others that the number of subdirectories is unknown
 	}
 	a, ttl := q.s.attr(reply.GetAttr()), time.Duration(0)
 	if q.Node == fuse.Root {
@@ -192,27 +208,26 @@ func (q request) aside() {
 }
 
 func (q request) open() error {
-	home := homeOf(q.Node)
-	if home == 0 {
+	if homeOf(q.Node) == 0 {
 		if q.s.isShared(q.Node) {
 			q.Detach()
 			if !q.s.supervised(int(q.PID)) && !q.s.awaitUnshared(q.ctx, q.Node, int(q.PID)) {
 				return unix.EPERM
 			}
 		}
-		o, err := q.s.opened(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) })
+		var o fuse.Opened
+		err := q.s.held.hold(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) },
+			func(f *file) { o = q.s.countOpen(f) })
 		if err == nil {
 			q.Opened(o)
 		}
 		return err
 	}
-	q.s.count(q.Node, 1)
-	reply, err := q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node})
+	a, err := q.openForeign(q.Node)
 	if err != nil {
-		q.s.count(q.Node, -1)
 		return err
 	}
-	if err := q.s.catchUp(q.ctx, q.Node, reply.GetAttr().GetSize()); err != nil {
+	if err := q.s.catchUp(q.ctx, q.Node, a.GetSize()); err != nil {
 		q.releaseForeign(1)
 		return err
 	}
@@ -220,16 +235,22 @@ func (q request) open() error {
 	return nil
 }
 
+// openForeign counts an open of a file of another node.
+func (q request) openForeign(node uint64) (*Attr, error) {
+	q.s.count(node, 1)
+	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Open), Node: node})
+	if err != nil {
+		q.s.count(node, -1)
+	}
+	return reply.GetAttr(), err
+}
+
 func (s *Server) newHandle() uint64 { return s.life | uint64(s.handles.Add(1)) }
 
-// opened counts an open of a file of this node. Reads and writes come here all the same: another node may map it.
-func (s *Server) opened(node uint64, open func() (*os.File, error)) (o fuse.Opened, err error) {
-	o = fuse.Opened{Handle: s.newHandle(), How: fuse.OpenDirect | fuse.OpenPassthrough}
-	err = s.held.hold(node, open, func(f *file) {
-		f.opens++
-		o.Backing = f.backing
-	})
-	return o, err
+// countOpen counts an open of a held file. Reads and writes come here all the same: another node may map it.
+func (s *Server) countOpen(f *file) fuse.Opened {
+	f.opens++
+	return fuse.Opened{Handle: s.newHandle(), How: fuse.OpenDirect | fuse.OpenPassthrough, Backing: f.backing}
 }
 
 // count counts the opens of a file of another node, and is how many there are.
@@ -302,12 +323,9 @@ func (q request) transfer() error {
 }
 
 func (q request) readlink() error {
-	return q.s.tmpfs.with(q.Node, func(fd int) error {
-		b := make([]byte, unix.PathMax)
-		n, err := unix.Readlinkat(fd, "", b)
-		if err == nil {
-			q.Data(b[:n])
-		}
-		return err
-	})
+	reply, err := q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Readlink), Node: q.Node})
+	if err == nil {
+		q.Data(reply.GetData())
+	}
+	return err
 }

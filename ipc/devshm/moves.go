@@ -25,7 +25,7 @@ func marked(fd int) bool {
 }
 
 // alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
-func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
+func (s *Server) alias(ctx context.Context, file sys.FileID) (string, error) {
 	if s.absent() || file.Device != s.device {
 		return "", nil // a file that this server does not serve has no alias
 	}
@@ -34,6 +34,11 @@ func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
 	s.mu.Unlock()
 	if !seen {
 		return "", fmt.Errorf("inode %d of %s: %w", file.Inode, Dir, unix.ESTALE)
+	}
+	// A directory is found by its path, because a lookup under another name would move it there.
+	reply, err := s.do(ctx, homeOf(node), &Request{Op: uint32(fuse.Getattr), Node: node}, func() {})
+	if !reply.GetAttr().regular() {
+		return "", err
 	}
 	if homeOf(node) == 0 {
 		err := s.tmpfs.with(node, func(fd int) error { seen = marked(fd); return nil })

@@ -38,7 +38,10 @@ func (s *Server) restoreOutcomes() {
 			return err
 		}
 		s.origins.mount, s.origins.started = uint64(st.Btime.Sec)<<30|uint64(st.Btime.Nsec), uint64(sys.Monotonic())
-		return table.restore(j, s.tmpfs.examine)
+		if err := table.restore(j, s.tmpfs.examine); err != nil {
+			return err
+		}
+		return s.resumeReplacements(table)
 	})
 	if err == nil {
 		s.tmpfs.outcomes = table

@@ -10,6 +10,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -30,8 +31,6 @@ const (
 	methodDo, methodOpen = "ssi.ipc.devshm.DevShm/Do", "ssi.ipc.devshm.DevShm/Open"
 	// The names under which PID 1 keeps the connection, and the file system until it is mounted.
 	keptConn, keptMount = "connection of /dev/shm", "mount of /dev/shm"
-	// maxChanged is how many names wait to be taken from the kernel.
-	maxChanged = 1024
 )
 
 // Server is the file system on this node, and the home of its files.
@@ -52,12 +51,15 @@ type Server struct {
 	// serves ends with the file system; its cause is why there is none.
 	serves   context.Context
 	end      context.CancelCauseFunc
-	changed  chan string   // names that other nodes have changed
+	changed  chan dentry   // names that other nodes have changed
+	moved    chan uint64   // directories that other nodes have moved
 	notifies chan struct{} // of capacity 1: resized has grown
 
-	origins     origins
-	duplicates  duplicates
-	remoteWaits rate.Quota
+	origins      origins
+	duplicates   duplicates
+	replacements replacements
+	remoteWaits  rate.Quota
+	lease        atomic.Int64 // the end of the membership lease, a sys.Boottime
 
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners
@@ -90,10 +92,11 @@ type Server struct {
 // users, when there is one. A kernel or a /dev/shm that cannot do it is no error: that is this node's own then.
 func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() error) error) *Server {
 	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
-		changed: make(chan string, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
+		changed: make(chan dentry, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
 		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}, checked: map[string]checked{},
-		resized: map[uint64]bool{}, notifies: make(chan struct{}, 1)}
+		resized: map[uint64]bool{}, notifies: make(chan struct{}, 1), moved: make(chan uint64, maxChanged)}
+	s.replacements.queue = make(chan *replacement, maxReplacements)
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {
@@ -102,6 +105,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 		s.end(err)
 	}
 	s.names = names.New(h, "devshm", s.has)
+	s.names.Settle = func(ctx context.Context) error { return s.replacements.await(ctx, func() {}) }
 	s.renames = names.New(h, "devshm-rename", func(string) ([]byte, bool) { return nil, false })
 	h.HandleOnce(s.serves, methodDo, s.unlessStopping(ics.Unary(s.serve)))
 	h.Transport.Handle(methodOpen, s.unlessStopping(ics.Unary(s.openHere)))
@@ -225,16 +229,10 @@ func (s *Server) run(ctx context.Context) error {
 	wg.Go(func() { s.serveGuard(ctx) })
 	wg.Go(func() { s.sweep(ctx) })
 	wg.Go(func() { s.expireLocks(ctx) })
-	wg.Go(func() {
-		for {
-			select {
-			case name := <-s.changed:
-				_ = s.conn.InvalidateEntry(fuse.Root, name) // it fails when the file system is gone
-			case <-s.serves.Done():
-				return
-			}
-		}
-	})
+	wg.Go(func() { s.host.FollowLease(ctx, func(until time.Duration) { s.lease.Store(int64(until)) }) })
+	wg.Go(func() { s.removeReplaced(ctx) })
+	wg.Go(func() { s.followMoves(ctx) })
+	wg.Go(s.forgetNames)
 	return s.conn.ServeInline(ctx, func(r *fuse.Request) {
 		s.asked.Store(true)
 		s.handle(ctx, r)
@@ -251,7 +249,7 @@ func (s *Server) run(ctx context.Context) error {
 func (s *Server) files(context.Context, struct{}) (all api.ShmFiles, _ error) {
 	all.Files = []api.ShmFile{}
 	if !s.absent() {
-		for _, n := range s.listShared() {
+		for _, n := range s.listShared(true) {
 			a := n.GetAttr()
 			all.Files = append(all.Files, api.ShmFile{Name: string(n.GetName()), Size: a.GetSize(), UID: a.GetUid(),
 				Mode: a.GetMode() &^ unix.S_IFMT, Object: s.keyOf(a.GetNode()).Name})

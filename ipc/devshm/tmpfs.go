@@ -5,21 +5,30 @@ import (
 	"errors"
 	"os"
 	"strconv"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/fuse"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 )
 
-// mark is the extended attribute of the regular files that users have made, and not services.
+// mark is the extended attribute of the files that users have made, and not services. Its value is empty, or the
+// number of the node that made the file.
 const mark = "trusted.ssi.shared"
+
+func setMark(fd int, creator id.Node) error {
+	return unix.Setxattr(pathOf(fd), mark, []byte{byte(creator)}, 0)
+}
 
 // tmpfs is the node's own /dev/shm.
 type tmpfs struct {
 	root     int
 	held     *held
 	outcomes *outcomeTable
+	// creating is held while a new name lacks its owner and mode. A kernel's locks exclude only its own node.
+	creating sync.RWMutex
 }
 
 // with calls f with a descriptor of a file: one to read and write if it is a regular file that is held, else
@@ -105,7 +114,7 @@ func (t *tmpfs) lookup(dir uint64, name string) (found *Attr, err error) {
 // shared is the file of a name that all nodes see, or nil.
 func (t *tmpfs) shared(name string) (found *Attr) {
 	_ = t.named(fuse.Root, name, func(fd int, a *Attr) error {
-		if a.regular() && marked(fd) {
+		if marked(fd) {
 			found = a
 		}
 		return nil
@@ -202,27 +211,14 @@ func (t *tmpfs) create(from *Origin, dir uint64, name string, o owner) (file *os
 	return file, a, err
 }
 
-// make makes any other file by f, which gives it no permissions.
-func (t *tmpfs) make(dir uint64, name string, o owner, resent bool, f func(dir int) error) (made *Attr, err error) {
-	err = t.with(dir, func(parent int) error {
-		if err := f(parent); err != nil {
-			return err
-		}
-		return t.named(dir, name, func(fd int, a *Attr) error {
-			// A service may have put another file there meanwhile. The previous daemon may have set the owner.
-			kind := a.GetMode() & unix.S_IFMT
-			fresh := a.GetUid() == 0 && (kind == unix.S_IFLNK || a.GetMode()&0o777 == 0)
-			if kind != o.mode&unix.S_IFMT || !fresh && (!resent || a.GetUid() != o.uid) {
-				return unix.EEXIST
-			}
-			if err := o.give(parent, fd); err != nil {
-				return err
-			}
-			made, err = describe(fd, a.GetNode())
-			return err
-		})
+func (t *tmpfs) readlink(node uint64) (target []byte, err error) {
+	err = t.with(node, func(fd int) error {
+		b := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(fd, "", b)
+		target = b[:max(n, 0)]
+		return err
 	})
-	return made, err
+	return target, err
 }
 
 // killPrivileges clears the bits that a write by an unprivileged process clears: chmod(2).

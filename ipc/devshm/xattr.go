@@ -95,20 +95,19 @@ func readSized(read func([]byte) (int, error)) ([]byte, error) {
 }
 
 // inherit returns the mode of a new file in the request's directory. A default ACL replaces the umask: acl(5).
-func (q request) inherit() (mode uint32) {
+func (q request) inherit() (mode uint32, _ error) {
 	in := q.OpenIn()
-	var acl []byte
-	if q.s.legacy || q.s.tmpfs.with(q.Node, func(dir int) (err error) {
-		acl, err = getXattr(dir, defaultACL)
-		return err
-	}) != nil {
-		return in.Mode
+	reply, err := q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Getxattr), Node: q.Node, Name: []byte(defaultACL)})
+	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
+		return in.Mode, nil
+	} else if err != nil {
+		return 0, err
 	}
 	// The kernel has applied the umask already (see terms). The system call still has the bits that it removed.
 	if asked, ok := q.askedMode(); ok && uint32(asked)&0o777&^in.Umask == in.Mode&0o777 {
 		in.Mode |= uint32(asked) & 0o777
 	}
-	return in.Mode &^ (0o777 &^ aclMode(acl))
+	return in.Mode &^ (0o777 &^ aclMode(reply.GetData())), nil
 }
 
 // askedMode returns the mode in the system call that creates a file.

@@ -35,6 +35,9 @@ const (
 
 // Table is the names of one kind.
 type Table struct {
+	// Settle, if set, is called before an answer is sent to another node, and may delay or fail it.
+	Settle func(context.Context) error
+
 	host   *iod.Host
 	method string
 	local  func(name string) (value []byte, ok bool)
@@ -60,8 +63,16 @@ type Found struct {
 // New answers other nodes for a kind of names. local looks whether this node has one.
 func New(h *iod.Host, kind string, local func(name string) (value []byte, ok bool)) *Table {
 	t := &Table{host: h, method: "ssi.ipc.Names/" + kind, local: local, claims: map[string]*claim{}}
-	h.Transport.Handle(t.method, ics.Unary(t.answer))
+	h.Transport.Handle(t.method, ics.Unary(t.serve))
 	return t
+}
+
+func (t *Table) serve(ctx context.Context, name *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
+	answer, err := t.answer(ctx, name)
+	if err == nil && t.Settle != nil {
+		err = t.Settle(ctx)
+	}
+	return answer, err
 }
 
 func (t *Table) answer(_ context.Context, name *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {

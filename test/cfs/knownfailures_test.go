@@ -15,8 +15,6 @@ func TestKnownFailures(t *testing.T) {
 	for _, k := range []struct{ fault, script, want string }{
 		{"flock on a directory does not exclude other nodes",
 			`mkdir -p /srv/dir; flock -o /srv/dir onnode $N sh -c 'flock -n /srv/dir true; echo $?'`, "1"},
-		{"subdirectories of /dev/shm are separate on each node",
-			`mkdir -p /dev/shm/dir; : >/dev/shm/dir/file; onnode $N sh -c 'test -e /dev/shm/dir/file; echo $?'`, "0"},
 	} {
 		c.ExpectEqual(k.script, c.Script(1, "N=1; "+k.script), k.want)
 		testkit.ExpectFailure(t, k.fault, c.Script(1, "N=2; "+k.script) != k.want)

@@ -35,7 +35,7 @@ f = os.open("/dev/shm/log", os.O_RDWR | os.O_CREAT); os.write(f, b"1\n"); os.sys
 os.pwritev(f, [b"3\n"], 0, os.RWF_APPEND)'; cat /dev/shm/log; rm /dev/shm/log`, "^1\n2\n3\n$")
 	})
 	c.Subtest("each node's own", func(c *harness.Cluster) {
-		c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/own; mkdir dir; touch dir/file all; onnode 2 ls; onnode 2 localview ls /dev/shm; ls
+		c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/own; localview mkdir dir; touch dir/file all; onnode 2 ls; onnode 2 localview ls /dev/shm; ls
 rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	})
 	c.Subtest("name conflicts", shmNameConflicts)

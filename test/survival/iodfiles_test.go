@@ -30,13 +30,16 @@ func TestIODFileChanges(t *testing.T) {
 		"tree": `os.mkdir(a + "d", 0o750), os.symlink("x", a + "d/l"), os.mkfifo(a + "d/p")
     assert os.stat(a + "d").st_mode & 0o777 == 0o750, "mode"
     os.unlink(a + "d/l"), os.unlink(a + "d/p"), os.rmdir(a + "d")`,
+		"subtree": `d = a + ".dir/d"; os.mkdir(d, 0o750), os.symlink("x", d + "/l"), open(d + "/f", "x").close()
+    assert os.stat(d).st_mode & 0o777 == 0o750, "mode"
+    os.rename(d, d + "2"), os.rename(d + "2/l", d + "2/f"), os.unlink(d + "2/f"), os.rmdir(d + "2")`,
 		"xattr": `os.setxattr(plain, "user.a", b"x", os.XATTR_CREATE), os.removexattr(plain, "user.a")`,
 	}
 	nodes := []id.Node{1, 2}
 	for _, n := range nodes {
 		for name, step := range steps {
 			path := "/dev/shm/" + name + n.String()
-			c.Script(1, "truncate -s 4096 "+path+"; touch "+path+".b")
+			c.Script(1, "truncate -s 4096 "+path+"; touch "+path+".b; mkdir "+path+".dir")
 			c.StartJob(n, name, ipcScript(`import mmap
 a = "`+path+`"
 log, plain = os.open(a, os.O_WRONLY | os.O_APPEND), os.open(a, os.O_RDWR)

@@ -220,12 +220,15 @@ func TestUpgradeInPlace(t *testing.T) {
 				c.Expect(nil, fmt.Sprintf("ssi upgrade --node %d %s/%s", n, dir, program), "runs "+reports)
 				c.WaitTallyProgress(1, 2, 3)
 				c.Expect(nil, "for n in 1 2 3; do onnode $n ssi lock name cat /dev/shm/kept; done", "^(kept\n){3}$")
+				c.Script(1, "onall ls -lR /dev/shm")
 			}
 		})
 		c.FinishTally(1, 2, 3)
 	}
 	switchTo("A", harness.Version+"A")
 	rolesRun(c, "A", 1, 2, 3)
+	c.Expect(nil, `cd /dev/shm; ssi ipc shm; for n in 1 2; do onnode $n mkdir own; done
+ssi ipc shm all; onnode 2 mkdir app; echo shared >app/file; onnode 3 cat app/file`, "^regular\nshared\n$")
 	switchTo("old", previous)
 	expectStableMembership(c)
 }
