@@ -428,7 +428,7 @@ func TestReadOnlyRemount(t *testing.T) {
 
 // A write that fails after its program was told otherwise is reported to that program, whoever else is told.
 func TestLateErrorReachesTheWriter(t *testing.T) {
-	c := cfstest.Start(t, cfstest.Options{Nodes: 1, FS: "ext4"})
+	c := cfstest.Start(t, cfstest.Options{IdleTime: time.Hour, Nodes: 1, FS: "ext4"})
 	var files [2]*os.File
 	for i := range files {
 		f, err := os.OpenFile(c.Dir(1)+"/f", os.O_WRONLY|os.O_CREATE, 0o644)

@@ -42,6 +42,8 @@ type Options struct {
 
 	Journal     int           // client.Config
 	TwinSize    uint64        // the same
+	IdleTime    time.Duration // the same; a test that makes changes during a Silence needs a long one
+	HookSync    bool          // the same, for node 2, which must Leave before the test ends
 	Beside      bool          // node 1 is on the server's machine, and may read its disk
 	RevokeTime  time.Duration // server.Config; 0 is Patience twice, so that no eviction hides a deadlock
 	Grace       time.Duration // the same

@@ -128,8 +128,11 @@ func (d *daemon) openServer() (run func(context.Context) error, err error) {
 
 func (d *daemon) openClient() (run func(context.Context) error, err error) {
 	config := client.Config{Name: fmt.Sprint("cfs", d.Node), Keeper: keeper{d.parent, d.Node},
-		Journal: d.Journal, TwinSize: d.TwinSize, Log: d.log,
+		Journal: d.Journal, TwinSize: d.TwinSize, IdleTime: d.IdleTime, Log: d.log,
 		Dial: func(ctx context.Context) (net.Conn, error) { return d.dial(ctx, d.parent, d.Node) }}
+	if d.HookSync && d.Node == 2 {
+		config.HookSync, config.FlushPeers = true, func(context.Context) error { return nil }
+	}
 	if d.Beside && d.Node == 1 {
 		config.Disk = d.fromDisk
 	}
@@ -201,7 +204,10 @@ func (d *daemon) Fence(none, *none) error {
 
 func (d *daemon) Sync(none, *none) error   { return d.client.Sync(context.Background()) }
 func (d *daemon) Syncfs(none, *none) error { return d.client.Syncfs(context.Background()) }
-func (d *daemon) Leave(none, *none) error  { return d.client.Leave(context.Background()) }
+
+func (d *daemon) Leave(none, *none) error {
+	return errors.Join(d.client.RemoveSyncHook(false), d.client.Leave(context.Background()))
+}
 
 func (d *daemon) Status(_ none, s *client.Status) error {
 	*s = d.client.Status()

@@ -158,7 +158,7 @@ func TestEvictedComesBack(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := Start(t, Options{FS: "ext4"})
+			c := Start(t, Options{IdleTime: time.Hour, FS: "ext4"})
 			one, two := c.Dir(1)+"/d", c.Dir(2)+"/d"
 			for _, name := range []string{"/changed", "/removed", "/replaced", "/chmod"} {
 				testkit.WriteFile(t, two+name, "old", 0o644)

@@ -96,7 +96,7 @@ func TestFsyncReportsDroppedLog(t *testing.T) {
 
 // A migrated writer opens its file again on another node. A write that has returned its error is not a loss.
 func TestFsyncReportsLossOfOtherNode(t *testing.T) {
-	c := Start(t, Options{Size: lossDiskSize})
+	c := Start(t, Options{IdleTime: time.Hour, Size: lossDiskSize})
 	f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
 	c.Do(Sync(1), Silence(1))
 	testkit.Must(t, writeAt(f, page, "lost"))

@@ -25,7 +25,7 @@ func wantOneSyncfsError(t *testing.T, c *Cluster, node int) {
 // A node that returns from an eviction reports its lost writes, but not to a program that has recovered elsewhere.
 func TestEvictedNodeReportsLoss(t *testing.T) {
 	for _, buffered := range []bool{false, true} {
-		c := Start(t, Options{Checkpoints: time.Hour})
+		c := Start(t, Options{IdleTime: time.Hour, Checkpoints: time.Hour})
 		var f *os.File
 		if buffered {
 			f = twin(t, c, "/f")
@@ -43,7 +43,7 @@ func TestEvictedNodeReportsLoss(t *testing.T) {
 			t.Errorf("the status shows the losses %v and %v, want only the first", c.Status(1).Loss, c.Status(2).Loss)
 		}
 		testkit.Must(t, openFile(t, c.Dir(2)+"/f", os.O_RDWR).Sync())
-		syncDirectory(t, c.Dir(2))
+		interpret(t, c, c.Dir(2), itself).must("fsync(open('.', 0))")
 		if f.Sync() == nil {
 			t.Error("the writer's fsync succeeded")
 		}
@@ -53,6 +53,7 @@ func TestEvictedNodeReportsLoss(t *testing.T) {
 // Changes that fsync(2) has stored are still in the log when their node is evicted by the next server.
 func TestSyncedChangesAreNotLost(t *testing.T) {
 	c := Start(t, Options{FS: "ext4", Checkpoints: time.Hour})
+	c.Do(Sync(2))
 	testkit.Must(t, keptOpen(t, c.Dir(1)+"/f", "synced", 0).Sync())
 	c.Do(Pause(1), PowerCut(Server), Run(Server), Evict(1), Resume(1))
 	awaitEviction(t, c)
@@ -60,14 +61,15 @@ func TestSyncedChangesAreNotLost(t *testing.T) {
 	if loss := c.Status(1).Loss; !loss.Time.IsZero() {
 		t.Errorf("the status shows the loss %v", loss)
 	}
-	testkit.Must(t, errors.Join(openFile(t, c.Dir(2)+"/f", os.O_RDONLY).Sync(), c.Syncfs(2)))
+	testkit.Must(t, openFile(t, c.Dir(2)+"/f", os.O_RDONLY).Sync())
+	wantOneSyncfsError(t, c, 2) // the server cannot know that no other change followed
 }
 
 // The record of a failed write outlives the writer's node and the server, even on a full disk.
 func TestLossSurvivesServer(t *testing.T) {
 	for _, end := range []Step{Kill(Server), End(Server), PowerCut(Server)} {
 		t.Run(end.Act, func(t *testing.T) {
-			c := Start(t, Options{Nodes: 3, FS: "ext4", Size: 2 * lossDiskSize, Checkpoints: time.Hour})
+			c := Start(t, Options{IdleTime: time.Hour, Nodes: 3, FS: "ext4", Size: 2 * lossDiskSize, Checkpoints: time.Hour})
 			f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
 			c.Do(Sync(1), Sync(2), Sync(3), Silence(1)) // a full disk could not record new sessions
 			testkit.Must(t, writeAt(f, page, string(make([]byte, 64*page))))
@@ -110,7 +112,7 @@ func TestRefusedWriteOfReleasedClient(t *testing.T) {
 	testkit.Must(t, errors.Join(c.Syncfs(1), f.Sync()))
 }
 
-// A writer learns of a disk error before it empties its log, after which syncfs(2) does not wait for the server.
+// A writer learns of a disk error before it empties its log, and syncfs(2) reports it without the server.
 func TestSyncfsWithoutServer(t *testing.T) {
 	c := Start(t, Options{FS: "ext4", Size: lossDiskSize, Checkpoints: time.Hour})
 	f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
@@ -128,7 +130,9 @@ func TestSyncfsWithoutServer(t *testing.T) {
 	c.Do(Sync(2))
 	testkit.Eventually(t, "the log is empty", func() bool { return c.Status(1).Journal == 0 })
 	c.Do(Kill(Server))
-	wantOneSyncfsError(t, c, 1)
+	if c.Syncfs(1) == nil {
+		t.Error("syncfs succeeded")
+	}
 	c.Do(Run(Server))
 	testkit.Must(t, c.Syncfs(1))
 }
@@ -139,6 +143,7 @@ func TestSyncfsCoversDeadNode(t *testing.T) {
 		c := Start(t, Options{FS: "ext4", Checkpoints: time.Hour})
 		testkit.WriteFile(t, c.Dir(1)+"/f", "new", 0o644)
 		wantContent(t, c.Dir(2)+"/f", "new")
+		awaitIdle(t, c)
 		c.Do(append([]Step{PowerCut(1), Evict(1)}, between...)...)
 		wantContent(t, c.Dir(2)+"/f", "new")
 		testkit.Must(t, errors.Join(unix.Statfs(c.Dir(2), new(unix.Statfs_t)), c.Syncfs(2)))

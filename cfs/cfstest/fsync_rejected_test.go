@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -21,7 +22,7 @@ func onFullDisk(t *testing.T, test func(t *testing.T, c *Cluster, f *os.File, fr
 		"main": {}, "main async": {async: true}, "write-back": {writeBack: true}, "write-back async": {true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := Start(t, Options{Size: lossDiskSize})
+			c := Start(t, Options{IdleTime: time.Hour, Size: lossDiskSize})
 			var f *os.File
 			if mode.writeBack {
 				f = twin(t, c, "/f")

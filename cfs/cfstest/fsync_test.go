@@ -23,7 +23,7 @@ func TestFsyncReportsLostWrite(t *testing.T) {
 		"after a restart": func(c *Cluster, _ *os.File) { c.Do(Kill(1), Run(1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := Start(t, Options{FS: "ext4"})
+			c := Start(t, Options{IdleTime: time.Hour, FS: "ext4"})
 			f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
 			c.Do(Sync(1), Silence(1))
 			testkit.Must(t, writeAt(f, 0, "new"))
@@ -88,7 +88,7 @@ func TestFsyncCoversOtherNodes(t *testing.T) {
 		})
 	}
 	t.Run("directory", func(t *testing.T) {
-		c := Start(t, Options{FS: "ext4", Checkpoints: time.Hour})
+		c := Start(t, Options{IdleTime: time.Hour, FS: "ext4", Checkpoints: time.Hour})
 		testkit.WriteFile(t, c.Dir(1)+"/d/a", "", 0o644)
 		dir := openFile(t, c.Dir(2)+"/d", os.O_RDONLY)
 		testkit.WriteFile(t, c.Dir(1)+"/d/b", "", 0o644)

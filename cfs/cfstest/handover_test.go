@@ -73,7 +73,7 @@ func TestHandoverOfSyncedFile(t *testing.T) {
 
 // A handover leaves the error of a lost write pending, and gives it to one open file on the other node.
 func TestHandoverPassesError(t *testing.T) {
-	c := Start(t, Options{Checkpoints: time.Hour})
+	c := Start(t, Options{IdleTime: time.Hour, Checkpoints: time.Hour})
 	f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
 	c.Do(Sync(1), Silence(1))
 	testkit.Must(t, writeAt(f, 0, "new"))

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -84,9 +85,9 @@ func TestKilledBeforeItsAnswer(t *testing.T) {
 // A daemon ends although one of its requests is in the kernel, and waits there for a page that only the next daemon
 // will read.
 func TestEndWhileDroppingPages(t *testing.T) {
-	c := Start(t, Options{Nodes: 1})
+	c := Start(t, Options{IdleTime: time.Hour, Nodes: 1})
 	testkit.WriteFile(t, c.Export+"/file", "text", 0o644)
-	writer := keptOpen(t, c.Dir(1)+"/file", "", 0)
+	writer := keptOpen(t, c.Dir(1)+"/file", "text", 0)
 	reader, err := os.Open(writer.Name())
 	testkit.Must(t, err)
 	defer reader.Close()

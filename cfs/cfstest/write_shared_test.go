@@ -14,7 +14,7 @@ import (
 // A change to a file that another node has open cannot be lost with the writer's node once its call has returned.
 func TestSharedFileIsWrittenThrough(t *testing.T) {
 	for _, twinSize := range []uint64{0, 1} {
-		c := Start(t, Options{TwinSize: twinSize})
+		c := Start(t, Options{IdleTime: time.Hour, TwinSize: twinSize})
 		testkit.WriteFile(t, c.Dir(1)+"/f", "old", 0o644)
 		f, other := openFile(t, c.Dir(1)+"/f", os.O_RDWR), openFile(t, c.Dir(2)+"/f", os.O_RDONLY)
 		for want, change := range map[string]func() error{
@@ -41,7 +41,7 @@ func TestSharedFileIsWrittenThrough(t *testing.T) {
 // A change takes effect in its own node's mappings even if the caller is killed while it waits for the server.
 func TestKilledWhileWritingThrough(t *testing.T) {
 	for script, want := range map[string]string{"exec truncate -s 1 f": "o\x00\x00", "printf new 1<>f": "new"} {
-		c := Start(t, Options{Checkpoints: time.Hour})
+		c := Start(t, Options{IdleTime: time.Hour, Checkpoints: time.Hour})
 		testkit.WriteFile(t, c.Dir(1)+"/f", "old", 0o644)
 		f := openFile(t, c.Dir(1)+"/f", os.O_RDWR)
 		openFile(t, c.Dir(2)+"/f", os.O_RDONLY)

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/holder"
 	"ssi/cfs/rpc"
 	"ssi/internal/api"
 	"ssi/internal/wire"
@@ -22,6 +23,10 @@ type asyncErrors struct {
 	reporter uint64 // the last fsync request that returned err, or 0 if it is unreported
 	unseen   bool   // neither fsync nor close has returned err
 	lossID   uint64 // the last loss that the server has reported
+
+	// A directory reports err once to each process that started before dueBefore, in nanoseconds since the epoch.
+	dueBefore int64
+	told      map[holder.Process]bool
 }
 
 // errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
@@ -31,6 +36,7 @@ type errorCursor struct{ sync, close uint32 }
 type savedErrors struct {
 	Errno, Seq       uint32
 	Reporter, LossID uint64
+	DueBefore        int64
 }
 
 func (l *asyncErrors) unreported() bool { return l.err != 0 && l.reporter == 0 }
@@ -74,9 +80,13 @@ func (c *Client) failSyncs(e unix.Errno, files ...rpc.Handle) {
 	c.recordFailure(e)
 }
 
+func (l *asyncErrors) isNewLoss(reply *rpc.Reply) bool {
+	return reply.Errno != 0 && reply.Count != 0 && reply.Count != l.lossID
+}
+
 // noteFileLoss passes a loss in the reply to Fsync on to all open files.
 func (c *Client) noteFileLoss(n *inode, reply *rpc.Reply) {
-	if reply.Errno == 0 || reply.Count == 0 || reply.Count == n.lossID {
+	if !n.isNewLoss(reply) {
 		return
 	}
 	if n.lossID = reply.Count; n.unreported() {
@@ -102,11 +112,14 @@ func (l *asyncErrors) hasErrorFor(o *openFile) bool {
 	return l.unreported() || l.err != 0 && o != nil && o.reported.sync != l.errSeq
 }
 
-// takeSyncError returns the error that fsync has to report to o, which is nil for a directory. A resent request gets
-// its error again.
-func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
-	if !n.hasErrorFor(o) && (n.err == 0 || n.reporter != q.Unique) {
+// takeSyncError returns the error that fsync has to report to its caller. A resent request gets its error again.
+func (q *request) takeSyncError(n *inode, who syncCaller) unix.Errno {
+	o := who.open
+	if !n.hasErrorFor(o) && !n.hasErrorForProcess(who) && (n.err == 0 || n.reporter != q.Unique) {
 		return 0
+	}
+	if o == nil {
+		n.noteTold(who.process)
 	}
 	n.reporter, n.unseen = q.Unique, false
 	q.saveErrors(n)
@@ -117,7 +130,7 @@ func (q *request) takeSyncError(n *inode, o *openFile) unix.Errno {
 }
 
 func (c *Client) saveErrors(n *inode) {
-	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID}
+	saved := savedErrors{uint32(n.err), n.errSeq, n.reporter, n.lossID, n.dueBefore}
 	c.saveState(stateKey(keyErrors, 0, n.handle), wire.Append(nil, saved))
 }
 
@@ -141,13 +154,16 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		var s savedErrors
 		wire.Decode(e[1], &s)
 		n := c.getInode(string(e[0][8:]))
-		n.asyncErrors = asyncErrors{unix.Errno(s.Errno), s.Seq, s.Reporter, s.Reporter == 0, s.LossID}
+		n.asyncErrors = asyncErrors{err: unix.Errno(s.Errno), errSeq: s.Seq, reporter: s.Reporter,
+			unseen: s.Reporter == 0, lossID: s.LossID, dueBefore: s.DueBefore}
 		if n.hasPages && n.dir == nil {
 			n.rejections++
 		}
 	}
 	for _, e := range entries[keyDiskLoss] {
-		c.diskLossID = binary.BigEndian.Uint64(e[1])
+		var s savedDiskLoss
+		wire.Decode(e[1], &s)
+		c.diskLossID, c.firstServer = s.ID, s.FirstServer
 	}
 	for _, e := range entries[keyLastLoss] {
 		_ = json.Unmarshal(e[1], &c.status.Loss) // recordLoss has encoded it

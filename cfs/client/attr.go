@@ -197,7 +197,7 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	n.padded = n.padded || n.hasPages && n.attr.Size < before
 	if e = ignoreKill(q.publishOwnership(n, &oldOwner)); e == 0 && n.attr.Size > before {
 		return ignoreKill(q.publishSize(n))
-	} else if e == 0 && n.attr.Size < before {
+	} else if e == 0 {
 		return q.deliverShared(n)
 	}
 	return e

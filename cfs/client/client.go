@@ -52,6 +52,8 @@ type Config struct {
 	Journal int
 	// TwinSize is the minimum size in bytes of a file that gets a write-back inode; 0 means 64 KiB.
 	TwinSize uint64
+	// IdleTime is the time without changes after which the client tells the server that it has none; 0 means 25 ms.
+	IdleTime time.Duration
 	// Disk opens a file on the server's disk for reading. It is nil, or fails, if the server is on another node.
 	Disk func(rpc.Handle) (*os.File, error)
 	// Hook calls special.Hook.Tell for a file, whose name is relative to the root of the file system. If Hook is nil,
@@ -98,6 +100,7 @@ type Client struct {
 	rootOpened chan struct{}        // closed when openRoot has returned
 	deadlocked map[uint32]time.Time // when breakDeadlocks last failed a page fault of a thread
 	changeLog
+	announceState
 	trimState
 
 	inodes  map[uint64]*inode

@@ -158,6 +158,7 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	}
 	c.features = rpc.Features(reply.Entries[0].Next) & rpc.Supported
 	if root, handle := c.inodes[fuse.Root], reply.Entries[0].File; root == nil {
+		c.firstServer = uint32(reply.Entries[0].Attr.Ino)
 		c.setDiskLoss(reply.Entries[0].Attr.Version) // it precedes this mount
 		root = c.getInode(handle)
 		root.id, root.lookups, c.inodes[fuse.Root] = fuse.Root, 1, root
@@ -186,6 +187,7 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 			c.send(&rpc.Request{Op: rpc.Cancel, Offset: tag})
 		}
 	}
+	c.resumeAnnouncing()
 	for i := range c.spares {
 		c.spares[i].inodes = nil // the server removes them
 	}
@@ -226,7 +228,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	case reply.Kind == rpc.News && len(reply.Events) == 1 && len(reply.Entries) == 1:
 		c.handleBroadcast(reply.Events[0], reply.Entries[0].Attr)
 	case reply.Kind == rpc.News:
-		c.noteDiskLoss(reply) // before the log is trimmed, after which Flush does not wait for the server
+		c.noteDiskLoss(reply)
 		c.handleEvents(reply.Events)
 	default:
 		return rpc.ErrGarbled

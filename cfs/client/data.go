@@ -189,17 +189,26 @@ func (q *request) collectWrites(n *inode) unix.Errno {
 
 // fsync stores the changes of all nodes to a file.
 func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
+	who := q.identifySyncCaller(n, handle)
+	if q.stopped() {
+		return errStopped
+	}
 	if q.Op != fuse.Write { // O_SYNC covers only the write itself
 		if e := q.collectWrites(n); e != 0 {
 			return e
 		}
 	}
-	r := &rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags, Offset: n.lossID, Length: rpc.Confirms}
+	r := &rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags, Offset: n.lossID, Length: rpc.Confirms,
+		Time: who.since, Atime: who.sessionStarted}
 	stamp := q.clock
 	reply, e := q.call(r, func(*rpc.Reply) { n.synced = max(n.synced, stamp) })
 	if reply == nil || e == errRestart || e == errStopped { // a killed caller must not consume an error
 		return e
 	}
+	if e == rpc.Unverified { // too vague for the file's other users
+		n.lossID, e = reply.Count, unix.EIO
+	}
+	q.noteSuspectedLoss(n, reply)
 	q.noteFileLoss(n, reply)
 	if e := q.awaitPurge(n); e != 0 {
 		return e
@@ -210,5 +219,5 @@ func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 	if n.damaged {
 		e = unix.EIO
 	}
-	return cmp.Or(q.takeSyncError(n, q.opens[handle]), q.checkOpenFile(handle), e)
+	return cmp.Or(q.takeSyncError(n, who), q.checkOpenFile(handle), e)
 }

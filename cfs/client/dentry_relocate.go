@@ -47,10 +47,9 @@ func (c *Client) handleMoveEvent(e *rpc.Request) {
 func (c *Client) resumeSharing() {
 	if c.features.Has(rpc.Sharing) {
 		c.relocateMissed()
-		return
 	}
-	for tag, call := range c.calls { // the server is of an older release now, and would drop the connection
-		if op := call.request.Op; op >= rpc.Grown && op <= rpc.RevokeOpens {
+	for tag, call := range c.calls {
+		if !c.features.Has(call.request.Op.Feature()) { // the server is older now, and would drop the connection
 			delete(c.calls, tag)
 			call.onReply(&rpc.Reply{})
 		}

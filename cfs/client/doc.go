@@ -5,7 +5,8 @@
 // With a read token for an inode, the client answers requests without contacting the server and lets the kernel cache
 // attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
 // program continue, and sends the change to the server within a millisecond. The client waits only for operations that
-// can fail, and for writes to a file that another node has open.
+// can fail, and for writes to a file that another node has open. Before the first change after a pause, it tells the
+// server to expect changes (announce.go).
 //
 // A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
 // nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go). An inode
@@ -77,8 +78,8 @@
 // Run has one goroutine that receives from the server, and one per mount that reads and answers kernel requests. When
 // a mount's goroutine must block, a new goroutine replaces it. Further goroutines notify the kernel: one per file
 // being revoked or purged, per write-back inode being written, and per directory with stale dentries. One replays
-// inotify events, one polls for killed programs, and two look for futex waiters. Client.mu guards all state and is
-// released only to wait. No blocking operation runs under it.
+// inotify events, one polls for killed programs, one waits for a pause in the changes, and two look for futex waiters.
+// Client.mu guards all state and is released only to wait. No blocking operation runs under it.
 //
 // # Limits
 //

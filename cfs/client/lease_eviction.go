@@ -158,6 +158,7 @@ func (c *Client) handleEviction() {
 	calls := maps.Clone(c.calls)
 	clear(c.calls)
 	c.newSession()
+	c.announced, c.buffered = false, nil
 	for _, call := range calls {
 		call.onReply(&rpc.Reply{Errno: errRestart})
 	}

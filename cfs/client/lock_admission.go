@@ -60,19 +60,7 @@ func (q *request) target() *inode {
 
 // modifies reports whether a process of this node asks for a change, or for a descriptor that allows changes.
 func (q *request) modifies() bool {
-	if q.PID == 0 || q.onWBMount() && q.Op != fuse.Write {
-		return false
-	}
-	switch q.Op {
-	case fuse.Write:
-		return q.IO().How&fuse.WriteCache == 0
-	case fuse.Open:
-		return opensForWrite(q.OpenIn().Flags)
-	case fuse.Setattr, fuse.Fallocate, fuse.Setxattr, fuse.Removexattr, fuse.Create, fuse.Tmpfile, fuse.Mknod,
-		fuse.Mkdir, fuse.Symlink, fuse.Link, fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2:
-		return true
-	}
-	return false
+	return q.PID != 0 && (q.isChange() || q.Op == fuse.Open && !q.onWBMount() && opensForWrite(q.OpenIn().Flags))
 }
 
 // exposesPages reports whether the answer lets every process that has the file open change it without a request.

@@ -41,6 +41,9 @@ type mappingState struct {
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
 func (q *request) beforeWritablePages(n *inode, size uint64) unix.Errno {
 	n.markedBytes += size
+	if e := q.announcePages(n); e != 0 {
+		return e
+	}
 	q.setPaged(n, true)
 	if n.markedDirty || n.others&rpc.Open == 0 || n.token != token.Write || !q.features.Has(rpc.Sharing) {
 		return 0
@@ -129,6 +132,9 @@ func (c *Client) endMapping(n *inode) {
 		}
 		n.markedDirty, n.recorded, n.stored = false, false, false
 		c.setPaged(n, false)
+	}
+	if c.buffered[n.handle] && !n.buffersChanges() {
+		c.endChangesLater()
 	}
 	if n.opens == 0 && n.damaged {
 		n.damaged = false

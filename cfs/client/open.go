@@ -122,6 +122,9 @@ func (q *request) open(n *inode) unix.Errno {
 		q.attachBacking(n, flags)
 		e = cmp.Or(q.checkSession(), q.syncWBSize(n))
 	}
+	if e == 0 && n.wb != nil && opensForWrite(flags) {
+		e = q.announce()
+	}
 	if e == 0 && n.wb != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a write-back inode
 		e = q.beforeWritablePages(n, 0)
 	}

@@ -33,6 +33,7 @@ type request struct {
 	firstRetry   time.Time // see retrySoon
 	awaited      *inode    // the inode whose token the request is waiting for
 	hookCalled   bool      // Config.Hook has been handled
+	changer      bool      // it counts in Client.changers
 }
 
 // handle answers a request.
@@ -65,6 +66,9 @@ func (c *Client) handle(r *fuse.Request) {
 			e = unix.EINTR
 		}
 	}
+	if q.changer {
+		c.changers, c.active = c.changers-1, true
+	}
 	if e == errStopped {
 		if c.config.Keeper != nil && !c.left {
 			return // the next process replies
@@ -90,6 +94,9 @@ func (q *request) answer() unix.Errno {
 		}
 	}
 	if e := q.admitRequest(); e != 0 {
+		return e
+	}
+	if e := q.announceChange(); e != 0 {
 		return e
 	}
 	if q.onWBMount() {

@@ -40,7 +40,7 @@ const (
 	keyErrors   = 'E' // 0, and a handle: a savedErrors
 	keyCursor   = 'R' // file handle: errorCursor.sync, unless it is 0
 	keyFailure  = 'F' // 0: a savedFailure
-	keyDiskLoss = 'D' // 0: syncState.diskLossID
+	keyDiskLoss = 'D' // 0: a savedDiskLoss
 	keyLastLoss = 'W' // 0: Status.Loss in JSON
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )

@@ -30,7 +30,8 @@ type Status struct {
 	Passed       uint64        `json:"passed"`      // passthrough opens, to the write-back mount or the disk
 	Inodes       int           `json:"inodes"`
 	Tokens       int           `json:"tokens"`
-	Journal      int           `json:"journal"` // bytes that may not be on the server's disk yet
+	Journal      int           `json:"journal"`  // bytes that may not be on the server's disk yet
+	Changing     bool          `json:"changing"` // the server expects changes
 	Slowest      []Slow        `json:"slowest"`
 	Loss         api.CFSLoss   `json:"loss,omitzero"` // the latest; it survives a restart
 }
@@ -75,6 +76,7 @@ func (c *Client) Status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.status
+	s.Changing = c.announced || c.endDue || len(c.buffered) > 0
 	s.Slowest = slices.SortedFunc(slices.Values(s.Slowest), func(a, b Slow) int { return cmp.Compare(b.Took, a.Took) })
 	s.Slowest, s.Connected, s.Inodes = s.Slowest[:min(len(s.Slowest), maxSlow)], c.serving, len(c.handles)
 	s.Connected = s.Connected && c.dropping == 0

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -23,6 +24,8 @@ const (
 	storedSyncHook = ".sync"
 	// flushPoll is the longest time for which Flush misses a change of the state that it waits for.
 	flushPoll = 20 * time.Millisecond
+	// callerPoll is the interval at which the sync hook checks that syncfs(2) is waiting for an absent node.
+	callerPoll = 250 * time.Millisecond
 	// The flags and the handle of the files that writeMapped opens. Other handles are request numbers, which are even.
 	flushFlags  = unix.O_RDONLY | unix.O_NONBLOCK | unix.O_NOATIME
 	flushHandle = 1
@@ -30,9 +33,15 @@ const (
 
 // syncState is the state behind sync(2) and syncfs(2).
 type syncState struct {
-	syncHook   *synchook.Hook // nil without Config.HookSync
-	failure    savedFailure
-	diskLossID uint64 // the last loss that the server has reported for the file system
+	syncHook    *synchook.Hook // nil without Config.HookSync
+	failure     savedFailure
+	diskLossID  uint64 // the last loss that the server has reported for the file system
+	firstServer uint32 // the first to serve this mount; see rpc.InheritedLossID
+}
+
+type savedDiskLoss struct {
+	ID          uint64
+	FirstServer uint32
 }
 
 // Failure describes a change that was lost or has failed after it was acknowledged. The zero value means none.
@@ -48,6 +57,8 @@ type savedFailure struct {
 	Own      Failure // the latest of this node's own changes
 }
 
+func (f *savedFailure) unreported() bool { return f.Errno != 0 && !f.Reported }
+
 func (c *Client) recordFailure(e unix.Errno) {
 	f := Failure{sys.Boottime(), uint32(e)}
 	c.failure = savedFailure{Failure: f, Own: f}
@@ -58,9 +69,9 @@ func (c *Client) saveFailure() { c.saveState(stateKey(keyFailure, 0, ""), wire.A
 
 // noteDiskLoss records a new loss in the reply to Sync or Ready, or in the news of a checkpoint.
 func (c *Client) noteDiskLoss(reply *rpc.Reply) {
-	if reply.Count != 0 && reply.Count != c.diskLossID {
+	if reply.Count != 0 && reply.Count != c.diskLossID && !rpc.InheritedBy(reply.Count, c.firstServer) {
 		e := cmp.Or(reply.Errno, unix.EIO)
-		if c.failure.Errno != 0 && !c.failure.Reported { // it is more specific, and probably the same loss
+		if c.failure.unreported() { // it is more specific, and probably the same loss
 			e = unix.Errno(c.failure.Errno)
 		}
 		c.failure.Failure, c.failure.Reported = Failure{sys.Boottime(), uint32(e)}, false
@@ -71,7 +82,7 @@ func (c *Client) noteDiskLoss(reply *rpc.Reply) {
 
 func (c *Client) setDiskLoss(id uint64) {
 	c.diskLossID = id
-	c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, id))
+	c.saveState(stateKey(keyDiskLoss, 0, ""), wire.Append(nil, savedDiskLoss{id, c.firstServer}))
 }
 
 // LastFailure returns the latest Failure of this node's changes, even if Syncfs has reported it. It omits the losses
@@ -87,8 +98,13 @@ func (c *Client) LastFailure() Failure {
 func (c *Client) Flush(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.flushLocked(ctx)
+}
+
+func (c *Client) flushLocked(ctx context.Context) error {
 	err := c.collectPages(ctx)
 	if err == nil {
+		c.endChanges()
 		err = c.awaitStable(ctx)
 	}
 	if err != nil {
@@ -97,21 +113,76 @@ func (c *Client) Flush(ctx context.Context) error {
 	return nil
 }
 
-// Syncfs is Flush, but also reports, once, a change that was lost or has failed after it was acknowledged.
+// Syncfs is Flush, but also reports, once, a change that was lost or has failed after it was acknowledged. Unless it
+// knows of one, it waits for the server, and for the nodes that may have died with changes.
 func (c *Client) Syncfs(ctx context.Context) error {
-	err := c.Flush(ctx)
-	if err != nil && !errors.As(err, new(unix.Errno)) {
-		return err
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	err := c.syncfs(ctx, func() bool { return true })
+	if !c.stopped() {
+		c.saveFailure()
+	}
+	return err
+}
+
+// hookSyncfs is Syncfs for the sync hook. That also runs for sync(2) and periodic write-back, which report nothing and
+// so need not wait for absent nodes.
+func (c *Client) hookSyncfs(ctx context.Context) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.saveFailure() // only now is it certain that the kernel has the previous result
+	checked, found := time.Now(), true
+	inSyncfs := func(tid uint32) bool { return c.stack(tid).has("sys_syncfs") }
+	return c.syncfs(ctx, func() bool {
+		if found && time.Since(checked) > callerPoll && c.stacksUsable.Load() {
+			c.unlocked(func() { found = slices.ContainsFunc(c.allThreads(), inSyncfs) })
+			checked = time.Now()
+		}
+		return found
+	})
+}
+
+// syncfs implements Syncfs, but does not save that it has reported a failure. It waits for news of losses only while
+// wanted returns true.
+func (c *Client) syncfs(ctx context.Context, wanted func() bool) (err error) {
+	needless := func() bool { return c.failure.unreported() || !wanted() }
+	for done := false; !done; {
+		if err := c.waitUntil(ctx, func() bool { return c.serving || needless() }); err != nil {
+			return fmt.Errorf("sync %s: %w", c.config.Name, err)
+		}
+		conn := c.conn
+		if err := c.rollCall(ctx, needless); err != nil {
+			return fmt.Errorf("sync %s: %w", c.config.Name, err)
+		}
+		if err = c.flushLocked(ctx); err != nil && !errors.As(err, new(unix.Errno)) {
+			return err
+		}
+		done = err != nil || c.conn == conn || needless()
+	}
 	if err := c.purgeAll(ctx); err != nil {
 		return fmt.Errorf("sync %s: %w", c.config.Name, err)
 	}
-	if e := unix.Errno(c.failure.Errno); e != 0 && !c.failure.Reported {
+	if c.failure.unreported() {
 		c.failure.Reported = true
-		c.saveFailure()
-		return fmt.Errorf("sync %s: an earlier write has failed: %w", c.config.Name, e)
+		return fmt.Errorf("sync %s: an earlier write has failed: %w", c.config.Name, unix.Errno(c.failure.Errno))
+	}
+	return err
+}
+
+// rollCall waits until the server has evicted the nodes that have died with changes, or until needless returns true.
+func (c *Client) rollCall(ctx context.Context, needless func() bool) error {
+	if !c.serving || !c.features.Has(rpc.Losses) {
+		return nil
+	}
+	var reply *rpc.Reply
+	c.startCall(&rpc.Request{Op: rpc.RollCall}, func(r *rpc.Reply) {
+		reply = r
+		c.changed.wake()
+	})
+	c.flushSoon()
+	err := c.waitUntil(ctx, func() bool { return reply != nil || needless() })
+	if reply != nil && reply.Errno != 0 && reply.Errno != errRestart {
+		return reply.Errno
 	}
 	return err
 }
@@ -223,7 +294,7 @@ func (c *Client) waitUntil(ctx context.Context, met func() bool) error {
 
 // newSyncHook creates the hook through which the kernel makes all nodes flush.
 func (c *Client) newSyncHook() *synchook.Hook {
-	flush := func(ctx context.Context) error { return errors.Join(c.config.FlushPeers(ctx), c.Syncfs(ctx)) }
+	flush := func(ctx context.Context) error { return errors.Join(c.config.FlushPeers(ctx), c.hookSyncfs(ctx)) }
 	return synchook.New(synchook.Config{Log: c.config.Log, Flush: flush, Pin: func(name string, f *os.File) error {
 		return c.config.Keeper.Put(c.config.Name+storedSyncHook+name, f)
 	}})
@@ -253,7 +324,7 @@ func (c *Client) RemoveSyncHook(failed bool) error {
 // flushForUmount flushes if the caller of a statfs(2) is umount(8), whose unmount cannot be caught in a service. That
 // program either looks the mount up and runs the helper umount.fuse.cfs, or takes a shortcut by statfs and does not.
 func (q *request) flushForUmount() unix.Errno {
-	if comm, _ := sys.ReadProcess(q.proc, int(q.PID), "comm", make([]byte, 32)); string(comm) != "umount\n" {
+	if !q.callerIs("umount") {
 		return 0
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -94,7 +94,7 @@ func (q *request) awaitPurge(n *inode) unix.Errno {
 
 // purgeAll is awaitPurge for syncfs(2).
 func (c *Client) purgeAll(ctx context.Context) error {
-	if c.failure.Errno == 0 || c.failure.Reported {
+	if !c.failure.unreported() {
 		return nil
 	}
 	done := false

@@ -59,7 +59,7 @@ const (
 	Getxattr  // Name: Data
 	Listxattr // Data
 
-	Fsync    // File, Flags (1: fdatasync), Length (Confirms), Offset: with an error, Count identifies a loss
+	Fsync    // File, Flags (1: fdatasync), Length (Confirms), Offset, Time, Atime: Count identifies a loss
 	Sync     // all changes so far become stable: Count identifies the latest loss in the file system, if any
 	Statfs   // Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes

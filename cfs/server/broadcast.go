@@ -25,17 +25,25 @@ type broadcasts struct {
 // broadcast forwards a request to the other nodes that use its file in some way. Use 0 selects all nodes.
 func (s *Server) broadcast(l *link, r *rpc.Request, use rpc.Use) {
 	entry, err := s.describe(r.File, nil)
-	if len(s.broadcasts.pending) >= maxWaiting {
-		err = unix.ENOMEM
-	}
 	if err != nil {
 		s.answer(l, r, &rpc.Reply{}, err)
+		return
+	}
+	s.startBroadcast(l, r, entry, func(c *session) bool {
+		return (c != l.session || r.Op == rpc.RevokeOpens) && c.uses[r.File]&use == use
+	})
+}
+
+// startBroadcast forwards a request to the selected sessions.
+func (s *Server) startBroadcast(l *link, r *rpc.Request, entry rpc.Entry, selected func(*session) bool) {
+	if len(s.broadcasts.pending) >= maxWaiting {
+		s.answer(l, r, &rpc.Reply{}, unix.ENOMEM)
 		return
 	}
 	b := &broadcast{link: l, request: rpc.Request{Op: r.Op, Tag: r.Tag, File: r.File, Offset: r.Offset},
 		file: rpc.Entry{File: r.File, Attr: entry.Attr}, unacknowledged: map[*session]*link{}}
 	for _, c := range s.sessions {
-		if (c != l.session || r.Op == rpc.RevokeOpens) && c.uses[r.File]&use == use {
+		if selected(c) {
 			b.unacknowledged[c] = nil
 		}
 	}

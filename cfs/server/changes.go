@@ -38,6 +38,7 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 			if r.Use == rpc.Acknowledged {
 				s.failFiles(cmp.Or(reply.Errno, unix.ENOSPC), r.Files()...)
 				s.failSyncs()
+				s.syncSlots()
 			}
 			m.FailedBefore, m.Failed, m.Count, m.Errno = m.Failed, r.Tag, uint32(count), uint16(reply.Errno)
 		}
@@ -54,6 +55,7 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 	}
 	s.answer(l, r, &reply, nil)
 	if news {
+		s.clearSuspicion(r)
 		s.announce(l, r, reply.Entries)
 	}
 	return nil
@@ -67,6 +69,7 @@ func (s *Server) redo(l *link, r *rpc.Request) {
 		if before, _ := l.mark.repeat(r); r.Op == rpc.Write && count < before && lostInRedo(err) {
 			s.failFiles(unix.EIO, r.File)
 			s.failDisk(errno(err))
+			s.syncSlots()
 		}
 		return
 	}

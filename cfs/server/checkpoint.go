@@ -23,7 +23,11 @@ func (s *Server) checkpoint() error {
 			applied[c] = c.mark.Applied
 		}
 	}
-	if s.recovering || s.Lost() || len(applied) == 0 && !s.abandoned {
+	if s.recovering || s.Lost() {
+		return nil
+	}
+	defer s.retireWriters()
+	if len(applied) == 0 && !s.abandoned {
 		return nil
 	}
 	s.stabilizing, s.unstable = s.unstable, map[rpc.Handle]id.Node{}
@@ -99,6 +103,7 @@ func (s *Server) fsync(l *link, r *rpc.Request) {
 		if s.mappings.damaged(r.File) {
 			return unix.EIO
 		}
+		s.reportInheritedLoss(r, reply)
 		return err
 	})
 }

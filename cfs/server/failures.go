@@ -2,7 +2,7 @@ package server
 
 import (
 	"errors"
-	"math/rand/v2"
+	"maps"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -10,6 +10,7 @@ import (
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/api"
+	"ssi/internal/id"
 )
 
 // maxFailures is the number of failures at which those of unused files are dropped.
@@ -20,12 +21,15 @@ const maxFailures = 1 << 16
 type failure struct {
 	id    uint64
 	errno unix.Errno
-	slot  int               // see failuresName
-	due   map[*session]bool // sessions that have not confirmed the report; nil before the first report
+	slot  int              // see failuresName
+	due   map[id.Node]bool // nodes that have not confirmed the report; nil before the first report
 }
 
-// newFailureID returns a nonzero number that differs from those of earlier servers.
-func newFailureID() uint64 { return rand.Uint64() | 1 }
+// suspected reports whether the changes are only those that a dead node may have had.
+func (f *failure) suspected() bool {
+	_, suspected := rpc.SuspectedAt(f.id)
+	return suspected
+}
 
 // failFiles records a loss for fsync(2).
 func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
@@ -34,19 +38,22 @@ func (s *Server) failFiles(e unix.Errno, files ...rpc.Handle) {
 	}
 	for _, h := range files {
 		if s.files.signed(h) {
-			s.setFailure(h, e)
+			s.setFailure(h, e, rpc.NewLossID())
 		}
 	}
 }
 
-func (s *Server) setFailure(h rpc.Handle, e unix.Errno) {
+func (s *Server) setFailure(h rpc.Handle, e unix.Errno, lossID uint64) {
 	f := s.failures[h]
+	if f == nil || f.due != nil || f.suspected() {
+		s.slots.urgent++
+	}
 	if f == nil {
 		s.trimFailures()
 		f = &failure{slot: s.slots.take()}
 		s.failures[h] = f
 	}
-	f.id, f.errno, f.due = newFailureID(), e, nil
+	f.id, f.errno, f.due = lossID, e, nil
 	s.storeFailure(h, f)
 }
 
@@ -59,7 +66,7 @@ func (s *Server) resumeFailures() {
 		}
 		for _, c := range s.sessions {
 			if mayBeOpen(h, c.uses[h]) {
-				f.due[c] = true
+				f.due[c.node] = true
 			}
 		}
 		if len(f.due) == 0 {
@@ -74,6 +81,7 @@ func (s *Server) trimFailures() {
 	if s.recovering || len(s.failures) < max(maxFailures, s.failuresKept+maxFailures/2) {
 		return
 	}
+	defer s.batchSlots()()
 	for h := range s.failures {
 		if len(s.failures) > maxFailures/2 && !s.tokens.Busy(h) && s.uses(h, nil) == 0 {
 			s.dropFailure(h)
@@ -85,8 +93,8 @@ func (s *Server) trimFailures() {
 // failSyncs records a loss for syncfs(2). Clients find its ID in Attr.Version of the root in the answer to Hello, and
 // in Count of the answers to Ready and Sync and of the News of a checkpoint.
 func (s *Server) failSyncs() {
-	s.syncFailure = newFailureID()
-	s.storeFailure("", &failure{id: s.syncFailure, slot: syncSlot})
+	s.syncFailure, s.syncsFailed = rpc.NewLossID(), true
+	s.storeHeader()
 }
 
 // failDisk is failSyncs for changes that the server had accepted.
@@ -105,20 +113,24 @@ func (s *Server) reportFailure(l *link, r *rpc.Request, reply *rpc.Reply) {
 	if f == nil || !l.current() {
 		return
 	}
+	if death, suspected := rpc.SuspectedAt(f.id); suspected && (r.Time.IsZero() || r.Time.After(death)) {
+		return
+	}
 	if f.due == nil {
-		f.due = map[*session]bool{l.session: true}
+		f.due = maps.Clone(s.evicted)
+		f.due[l.node] = true
 		for _, c := range s.sessions {
 			if mayBeOpen(r.File, c.uses[r.File]) || s.tokens.Held(c.node, r.File) != token.None {
-				f.due[c] = true
+				f.due[c.node] = true
 			}
 		}
 		s.storeFailure(r.File, f)
 	}
-	if f.due[l.session] && r.Offset != f.id {
+	if f.due[l.node] && r.Offset != f.id {
 		reply.Errno, reply.Count = f.errno, f.id
 	}
 	if r.Offset == f.id || r.Length != rpc.Confirms {
-		s.dismissFailure(l.session, r.File)
+		s.dismissFailure(l.node, r.File)
 	}
 }
 
@@ -127,11 +139,39 @@ func mayBeOpen(h rpc.Handle, use rpc.Use) bool {
 	return use&rpc.Open != 0 || use != 0 && rpc.Type(h) == unix.S_IFDIR
 }
 
-// dismissFailure ends the reports of a file's failure to one session, unless the failure is still unreported.
-func (s *Server) dismissFailure(c *session, h rpc.Handle) {
-	if f := s.failures[h]; f != nil && f.due[c] {
-		if delete(f.due, c); len(f.due) == 0 {
+// dismissFailure ends the reports of a file's failure to one node, unless the failure is still unreported.
+func (s *Server) dismissFailure(node id.Node, h rpc.Handle) {
+	if f := s.failures[h]; f != nil && f.due[node] {
+		if delete(f.due, node); len(f.due) == 0 {
 			s.dropFailure(h)
+		} else {
+			s.storeFailure(h, f)
+		}
+	}
+}
+
+// dueToSession reports whether a node that is not evicted has yet to confirm a reported failure.
+func (s *Server) dueToSession(f *failure) bool {
+	for node := range f.due {
+		if !s.evicted[node] {
+			return true
+		}
+	}
+	return false
+}
+
+// readmit is called when a node has made its claims. After an eviction, failures stay due only for its open files.
+func (s *Server) readmit(c *session) {
+	if !s.evicted[c.node] {
+		return
+	}
+	delete(s.evicted, c.node)
+	newMount := len(c.uses) <= 1 // it knows only the root
+	for h, f := range s.failures {
+		if newMount || !mayBeOpen(h, c.uses[h]) {
+			s.dismissFailure(c.node, h)
+		} else if f.due[c.node] {
+			s.storeFailure(h, f)
 		}
 	}
 }
@@ -154,6 +194,7 @@ func (s *Server) flushFile(h rpc.Handle, flush func(fd int) error) error {
 	s.flushed.Broadcast()
 	if opened && err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: the file system has no fsync
 		s.failFiles(errno(err), h)
+		s.syncSlots()
 	}
 	return err
 }

@@ -112,7 +112,7 @@ func (s *Server) work(l *link, r *rpc.Request) error {
 	if !l.current() || s.Lost() {
 		return errReplaced
 	}
-	l.requests++
+	l.requests, l.heard = l.requests+1, time.Now()
 	switch {
 	case r.Op.Changes():
 		return s.change(l, r)

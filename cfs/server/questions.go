@@ -38,6 +38,15 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 	case rpc.Sync:
 		s.sync(l, r)
 		return nil
+	case rpc.BeginChanges:
+		s.beginChanges(l, r)
+		return nil
+	case rpc.EndChanges:
+		l.changing, l.buffered = false, r.Names
+		return nil
+	case rpc.RollCall:
+		s.startBroadcast(l, r, rpc.Entry{}, func(c *session) bool { return c != l.session && c.mayHaveUnsent() })
+		return nil
 	case rpc.Reserve:
 		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })
 		return nil

@@ -60,6 +60,7 @@ func (s *Server) reclaim(l *link, r *rpc.Request) error {
 	l.claims, l.uses, l.ready, l.claimed, l.serving = nil, uses, true, true, !s.recovering
 	s.wake(s.locks.Reclaim(l.node, locks))
 	s.dropSpares(l.session)
+	s.readmit(l.session)
 	for s.recovered(); s.recovering && l.current(); {
 		s.moved.Wait()
 	}

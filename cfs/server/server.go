@@ -46,14 +46,15 @@ type Config struct {
 
 // Server serves one export.
 type Server struct {
-	config  Config
-	files   *files
-	state   int // the directory rpc.StateDir; -1 if the file system takes none
-	boot    uint64
-	serving sync.WaitGroup
-	pool    rpc.Pool
-	life    context.Context // of snapshots
-	end     context.CancelCauseFunc
+	config   Config
+	files    *files
+	state    int // the directory rpc.StateDir; -1 if the file system takes none
+	boot     uint64
+	instance uint32 // see rpc.InheritedLossID
+	serving  sync.WaitGroup
+	pool     rpc.Pool
+	life     context.Context // of snapshots
+	end      context.CancelCauseFunc
 
 	lost     atomic.Bool // see doubt
 	diskLoss atomic.Pointer[api.CFSLoss]
@@ -81,7 +82,12 @@ type Server struct {
 	failures     map[rpc.Handle]*failure
 	failuresKept int // by the last trimFailures
 	slots        failureSlots
-	syncFailure  uint64              // identifies the latest loss; see failSyncs
+	syncFailure  uint64 // identifies the latest loss; see failSyncs
+	syncsFailed  bool   // this server has called failSyncs
+	writers      writerSet
+	started      time.Time           // by the coarse clock, which sets ctimes
+	inheritedAt  int64               // started, as UnixNano, of the last server that has inherited a loss
+	evicted      map[id.Node]bool    // nodes that may return with open files
 	flushing     map[rpc.Handle]bool // see flushFile
 	flushed      *sync.Cond          // flushing has shrunk
 
@@ -102,6 +108,10 @@ func Open(c Config) (_ *Server, err error) {
 	s.mappings = mappings{dir: -1, files: map[rpc.Handle]map[uint64]*mapping{}}
 	s.broadcasts.pending = map[uint64]*broadcast{}
 	s.failures, s.flushing = map[rpc.Handle]*failure{}, map[rpc.Handle]bool{}
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &now) // every kernel has it
+	s.started = time.Unix(now.Unix())
+	s.instance, s.evicted = rand.Uint32()|1, map[id.Node]bool{}
 	s.moved, s.flushed = sync.NewCond(&s.mu), sync.NewCond(&s.mu)
 	s.life, s.end = context.WithCancelCause(context.Background())
 	defer func() {

@@ -35,6 +35,8 @@ type session struct {
 	reserving int                  // so many more are being made
 	spareName uint64               // of the last
 
+	writerState
+
 	requests, read, wrote uint64
 }
 
@@ -75,7 +77,9 @@ func (s *Server) admit(l *link, node id.Node, r *rpc.Request) unix.Errno {
 	}
 	l.session, c.link = c, l
 	l.features = rpc.Features(r.Mode) & rpc.Supported
-	c.negotiated = l.features
+	if c.negotiated = l.features; !l.features.Has(rpc.Losses) { // after a downgrade, no EndChanges would come
+		c.writerState = writerState{}
+	}
 	return 0
 }
 
@@ -90,7 +94,8 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	if r.Flags&rpc.Resume == 0 {
 		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
 	}
-	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features), Attr: rpc.Attr{Version: s.syncFailure}}
+	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features),
+		Attr: rpc.Attr{Ino: uint64(s.instance), Version: s.syncFailure}}
 	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{root}, Count: s.boot}, nil)
 }
 
@@ -152,10 +157,14 @@ func (s *Server) evict(c *session, why string) {
 			closeFD(dir)
 		})
 	}
-	for h := range s.failures {
-		s.dismissFailure(c, h)
+	s.evicted[c.node] = true
+	for h, f := range s.failures {
+		if f.due[c.node] {
+			s.storeFailure(h, f)
+		}
 	}
 	s.loseMappings(c)
+	s.endWriter(c, why != "")
 	s.wake(s.locks.Reclaim(c.node, nil))
 	s.dispatch(s.tokens.Drop(c.node, time.Now()))
 	s.history.prune(s.tokens.Busy)

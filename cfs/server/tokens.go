@@ -32,7 +32,7 @@ func (s *Server) release(l *link, r *rpc.Request) {
 		l.uses[r.File] = r.Use
 	}
 	if r.Token == token.None && !mayBeOpen(r.File, r.Use) {
-		s.dismissFailure(l.session, r.File)
+		s.dismissFailure(l.node, r.File)
 	}
 	s.dispatchFor(l, s.tokens.Release(l.node, r.File, r.Token, time.Now()))
 	if !s.tokens.Busy(r.File) {

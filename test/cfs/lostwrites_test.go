@@ -8,22 +8,27 @@ import (
 	"ssi/test/harness"
 )
 
-// The writes that a node loses when it is declared dead are reported by syncfs(2) on other nodes, and by `ssi status`
+// The writes that a node loses when it is declared dead are reported by sync(1) on other nodes, and by `ssi status`
 // until the operator dismisses the warning.
 func TestLostWritesAreReported(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
 	leader := electClient(c)
 	writer := 5 - leader // it keeps its lease without the link to the server
-	c.StartJob(writer, "writer", `mkfifo /run/go; exec 3>/srv/data 4<>/run/go; echo old >&3; echo open
-		read x <&4; echo lost >&3; echo written; read x <&4`)
+	// The kernel buffers writes to a large file. Other writes of an idle node would wait for the server.
+	c.Script(1, "truncate -s 1M /srv/data")
+	c.StartJob(writer, "writer", `mkfifo /run/go; exec 4<>/run/go; /usr/bin/python3 -uc 'import os
+f = os.open("/srv/data", os.O_WRONLY)
+for text in "open", "written": os.write(f, bytes(4096)); print(text); os.read(4, 1)'`)
 	c.WaitOutput(writer, "cat /run/writer", "open")
 	testkit.Must(t, c.Cut(c.Context(), 1, writer, false))
 	c.Must(writer, "sh", "-c", "echo >/run/go")
 	c.WaitConsoleOutput(writer, "cat /run/writer", "written")
 	testkit.Must(t, c.Pause(c.Context(), writer))
 	c.WaitState(1, writer, api.Down)
-	c.Script(1, "cat /srv/data") // waits for the eviction
+	for _, call := range []string{"sync -f /srv/data", "sync /srv/data"} {
+		c.ExpectStatus(nil, "onnode 1 "+call, 1, "^$", "Input/output error")
+	}
 	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	testkit.Must(t, c.Resume(c.Context(), writer))
 	c.WaitState(1, writer, api.Up)

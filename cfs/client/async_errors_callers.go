@@ -1,0 +1,92 @@
+package client
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/holder"
+	"ssi/cfs/rpc"
+	"ssi/internal/sys"
+)
+
+// syncCaller describes the caller of fsync(2).
+type syncCaller struct {
+	open *openFile // nil for a directory, whose opens the client does not see
+	// The process stands in for an open directory.
+	process holder.Process
+	started time.Time
+	// since is the time from which suspected losses concern the caller; zero if none does. A program that writes to a
+	// file or was started after the loss may be recovering from it, as after a power failure, and an error would stop
+	// it. sync(1) asks on behalf of an older program.
+	since time.Time
+	// sessionStarted is zero unless the caller is sync(1); see rpc.Unverified.
+	sessionStarted time.Time
+}
+
+// identifySyncCaller describes the caller of an fsync(2). It releases Client.mu, unless the file is open for writing.
+func (q *request) identifySyncCaller(n *inode, handle uint64) syncCaller {
+	who := syncCaller{open: q.opens[handle]}
+	if who.open != nil && opensForWrite(who.open.flags) {
+		return who
+	}
+	q.detach()
+	q.unlocked(func() {
+		if who.since = time.Unix(0, 0); n.dir != nil {
+			who.process, who.started = processOf(int(q.PID))
+		}
+		if q.callerIs("sync") {
+			leader, _ := unix.Getsid(int(q.PID)) // else it is unknown
+			_, who.sessionStarted = processOf(leader)
+		} else if n.dir != nil {
+			who.since = who.started
+		}
+	})
+	return who
+}
+
+// processOf returns the process of a thread and its start time. An unknown process counts as started at boot.
+func processOf(tid int) (holder.Process, time.Time) {
+	const tick = 10 * time.Millisecond // of holder.Time
+	p, _, _ := holder.ProcessOf(tid)
+	return p, time.Now().Add(time.Duration(p.Start)*tick - sys.Boottime())
+}
+
+// callerIs reports whether the calling thread has this command name.
+func (q *request) callerIs(name string) bool {
+	comm, _ := sys.ReadProcess(q.proc, int(q.PID), "comm", make([]byte, 32))
+	return string(comm) == name+"\n"
+}
+
+// noteSuspectedLoss passes a suspected loss in the reply to Fsync on to the caller and to the others that it concerns.
+func (q *request) noteSuspectedLoss(n *inode, reply *rpc.Reply) {
+	death, suspected := rpc.SuspectedAt(reply.Count)
+	if !suspected || !n.isNewLoss(reply) || n.unreported() {
+		return
+	}
+	n.err, n.errSeq, n.reporter, n.lossID = unix.EIO, n.errSeq+1, q.Unique, reply.Count
+	n.dueBefore, n.told = max(n.dueBefore, death.UnixNano()), nil
+	q.saveErrors(n)
+	for _, o := range q.opens {
+		if o.inode == n && opensForWrite(o.flags) {
+			o.reported = errorCursor{o.reported.sync + 1, o.reported.close + 1}
+			q.saveCursor(o)
+		}
+	}
+}
+
+// hasErrorForProcess reports whether fsync of a directory has an error for a process that was not the first to ask.
+func (l *asyncErrors) hasErrorForProcess(who syncCaller) bool {
+	return who.open == nil && l.err != 0 && who.started.UnixNano() < l.dueBefore && !l.told[who.process]
+}
+
+// noteTold records that a process gets the error of a directory.
+func (l *asyncErrors) noteTold(p holder.Process) {
+	if l.unreported() {
+		l.dueBefore, l.told = time.Now().UnixNano(), nil
+	}
+	if l.told == nil {
+		l.told = map[holder.Process]bool{}
+	}
+	l.told[p] = true
+}
