@@ -899,7 +899,7 @@ type Area struct {
 	Guards        []uint64               `protobuf:"varint,7,rep,packed,name=guards,proto3" json:"guards,omitempty"` // starts and ends
 	Staged        bool                   `protobuf:"varint,8,opt,name=staged,proto3" json:"staged,omitempty"`
 	Holes         []uint64               `protobuf:"varint,9,rep,packed,name=holes,proto3" json:"holes,omitempty"`  // starts and ends of where it has no pages any more
-	Later         []uint64               `protobuf:"varint,10,rep,packed,name=later,proto3" json:"later,omitempty"` // those of the pages that the reader may pull: see postcopy.go
+	Later         []uint64               `protobuf:"varint,11,rep,packed,name=later,proto3" json:"later,omitempty"` // those of the pages that the reader may pull: see postcopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1194,7 +1194,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xe8\x01\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xee\x01\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1205,8 +1205,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06guards\x18\a \x03(\x04R\x06guards\x12\x16\n" +
 	"\x06staged\x18\b \x01(\bR\x06staged\x12\x14\n" +
 	"\x05holes\x18\t \x03(\x04R\x05holes\x12\x14\n" +
-	"\x05later\x18\n" +
-	" \x03(\x04R\x05later\"]\n" +
+	"\x05later\x18\v \x03(\x04R\x05laterJ\x04\b\n" +
+	"\x10\v\"]\n" +
 	"\x05Timer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x05R\x02id\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x05R\x05clock\x12\x14\n" +
