@@ -30,7 +30,7 @@ type Process struct {
 	PID int
 
 	tracer   sys.Thread
-	kept     uint64 // keptSignals or 0
+	confined bool // see HasOwnFilter
 	hooks    Hooks
 	stopping chan struct{} // closed when it takes no more orders
 	done     chan struct{}
@@ -57,15 +57,11 @@ type Hooks struct {
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow.
 func Hold(pid int, hooks Hooks) (*Process, error) {
-	kept := keptSignals
-	if HasOwnFilter(pid) {
-		kept = 0
-	}
 	if !Is(pid) {
 		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}
-	p := &Process{PID: pid, kept: kept, hooks: hooks, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
-		more: make(chan struct{}, 1), stopping: make(chan struct{})}
+	p := &Process{PID: pid, confined: HasOwnFilter(pid), hooks: hooks, done: make(chan struct{}),
+		orders: make(chan func(*tracee), 1), more: make(chan struct{}, 1), stopping: make(chan struct{})}
 	held := make(chan error)
 	go func() {
 		defer close(p.done)

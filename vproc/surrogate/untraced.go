@@ -1,6 +1,8 @@
 package surrogate
 
 import (
+	"encoding/binary"
+	"math/bits"
 	"os"
 	"strconv"
 
@@ -22,16 +24,42 @@ const siginfoOffset = 312
 // aimAtSleep makes the surrogate sleep when it continues. It first installs the signal handlers, which execute and
 // raise reset, if its program has them.
 func (t *tracee) aimAtSleep() error {
+	if t.confined {
+		t.catchWithoutCalls()
+		return t.aim(sysPause, [6]uint64{})
+	}
 	var code [1]byte
 	if _, err := unix.PtracePeekText(t.PID, sys.IdleCatch, code[:]); err != nil || code[0] == 0 {
 		return t.aim(sysPause, [6]uint64{})
 	}
-	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(t.kept)))
+	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(keptSignals)))
+}
+
+// heldMark is the return address in the frame of a signal that catchWithoutCalls holds. The handler never returns.
+const heldMark = 0x7373_6968_656c
+
+// catchWithoutCalls makes the pause(2) loop the handler of the keptSignals that have their default action. The first
+// signal then stays on the stack, and blocks the others.
+func (t *tracee) catchWithoutCalls() {
+	const loop, flags = sys.IdleCall + 2, 0x04000004 // SA_RESTORER | SA_SIGINFO
+	status, _ := proc.File(t.PID, "status")          // the calls fail too
+	missing := keptSignals
+	for _, field := range []string{"SigIgn", "SigCgt"} {
+		mask, _ := strconv.ParseUint(string(proc.Field(status, field)), 16, 64)
+		missing &^= mask
+	}
+	for ; missing != 0 && !t.over; missing &= missing - 1 {
+		t.setAction(unix.Signal(bits.TrailingZeros64(missing)+1), sys.Action{loop, flags, heldMark, ^uint64(0)})
+	}
 }
 
 // takeHandledSignal takes the signal of a handler that the new tracer has interrupted.
 func (t *tracee) takeHandledSignal() {
-	if ip := t.registers.IP; ip < sys.IdleHandler || ip >= sys.IdleHandled {
+	top := make([]byte, 8)
+	_, _ = unix.PtracePeekData(t.PID, uintptr(t.registers.SP), top) // fails only if the process was killed
+	if binary.NativeEndian.Uint64(top) == heldMark {
+		defer func() { _, _ = unix.PtracePokeData(t.PID, uintptr(t.registers.SP), make([]byte, len(top))) }()
+	} else if ip := t.registers.IP; ip < sys.IdleHandler || ip >= sys.IdleHandled {
 		return
 	}
 	info := make([]byte, sys.SiginfoSize)
