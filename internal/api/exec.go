@@ -87,6 +87,9 @@ const ExecRevoke = "ssi.exec.Revoke"
 type ExecRevocation struct {
 	Node  id.Node `json:"node"`
 	Token []byte  `json:"token"`
+	// PID, if set, selects the process that has a caller's PID instead. Inode is that of the caller's pidfd.
+	PID   int32  `json:"pid,omitempty"`
+	Inode uint64 `json:"inode,omitempty"`
 }
 
 // ExecReply is the answer to ExecRun, before the frames.

@@ -47,7 +47,7 @@ type Options struct {
 	// group and session, or replaces it if Node is this node (see Here). The process must do nothing else.
 	Surrogate bool
 	// Small lets rexecd shrink this process to a few pages and take over its work, in which case Run does not return.
-	// It requires Surrogate and the process's own standard streams.
+	// It requires the process's own standard streams.
 	Small *api.Complaint
 	// Waiting, if set, makes Run wait while Node is a member but cannot be reached. It is called once, with the cause,
 	// if that takes long.
@@ -233,8 +233,8 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if s.stdin == nil && o.Stdin == nil {
 		req.Files |= protocol.NoStdin
 	}
-	if o.Surrogate {
-		req.Files, req.Small = req.Files|protocol.AsSurrogate, o.Small
+	if req.Small = o.Small; o.Surrogate {
+		req.Files |= protocol.AsSurrogate
 	}
 	if o.TTY == TTYAuto && isTerminal(s.stdin) && isTerminal(s.stdout) {
 		if err := s.useTerminal(req); err != nil {

@@ -73,7 +73,7 @@ type command struct {
 	linked      context.Context // canceled by unlink when the link has ended
 	unlink      context.CancelFunc
 	done        <-chan struct{} // linked.Done()
-	exitSent    atomic.Bool     // set just before the exit is reported
+	exitSent    atomic.Bool     // set just before the exit or a failed start is reported
 	exited      chan struct{}   // closed when the exit or migration has been reported
 	others      sync.WaitGroup  // all goroutines except the handler and the outputs
 	leader      chan struct{}   // closed when the session leader is gone; at once without one

@@ -34,8 +34,7 @@ type commandRunner struct {
 	commands  int           // number of running commands
 	shares    commandShares
 
-	starts      map[[protocol.TokenSize]byte]storedStart   // those of the previous rexecd
-	lockHolders map[[protocol.TokenSize]byte]chan struct{} // reservations.ended by endToken
+	starts map[[protocol.TokenSize]byte]storedStart // those of the previous rexecd
 }
 
 // open starts or resumes a command, as the caller requests. It returns when conn is closed or handed over.
@@ -52,9 +51,8 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
 		f = protocol.Failf(errno.Invalid, r.c.Node, "%w", err)
 	case req == nil && again.UID == protocol.Revoke:
-		f = r.revoke(from, again.Session.Token)
+		f = r.revoke(from, again.Session)
 	case req == nil:
-		r.awaitLockHolder(again.Session.Token)
 		f = r.sessions.resume(from, *again, conn)
 	default:
 		r.run(from, req, conn)
@@ -84,6 +82,7 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 	if f != nil {
 		c.dropStart()
 		c.locks.abandon()
+		c.exitSent.Store(true)
 		c.write(f.Frame())
 		c.awaitClose()
 		return

@@ -50,7 +50,7 @@ type DaemonConfig struct {
 	Retired <-chan os.Signal // makes Serve return once that harms no process; see keeper.Retired
 	// Context is ctxnode.Spaces.Open. If this node has no access to remote devices, it returns -1 or is nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
-	// InView calls f in the mount namespace of the process space. If it is nil, no locks are reserved.
+	// InView calls f in the mount namespace of the process space. If it is nil, no locks can be reserved.
 	InView func(f func() error) error
 }
 
@@ -107,14 +107,15 @@ func assemble(c DaemonConfig, notes, reaping proc.Notes) *Daemon {
 	mirrors := &childMirrors{daemonEnv: env, nodeLink: d.nodeLink, intermediates: d.intermediates}
 	d.forwarders = &forwarderSet{daemonEnv: env, journals: d.journals, active: map[*outputForwarder]bool{}}
 	d.callers = &callerHost{daemonEnv: env, procs: d.procs, mirrors: mirrors, forwarders: d.forwarders,
-		journals: d.journals, programs: programs, byPID: map[int32]*hostedCaller{}}
+		journals: d.journals, programs: programs, byPID: map[int32]*hostedCaller{},
+		pins: &pinTable{env: env, byInode: map[uint64]*pin{}}}
 	d.surrogates = &surrogateCalls{daemonEnv: env, callers: d.callers, intermediates: d.intermediates,
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
 		starts:    map[[protocol.TokenSize]byte]storedStart{},
 		shares:    commandShares{byPeer: map[id.Node]*rate.Shares{}},
-		terminals: stdio.NewTerminalTable(&env.mu), lockHolders: map[[protocol.TokenSize]byte]chan struct{}{}}
+		terminals: stdio.NewTerminalTable(&env.mu)}
 	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
 		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send, OutageWithin: d.procs.lease.lapsedWithin,
@@ -171,6 +172,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	if err := d.runner.recoverCommands(keep, d.migrations); err != nil {
 		return errors.Join(err, l.Close())
 	}
+	d.callers.pins.recover(keep)
 	if err := d.callers.recoverCallers(keep); err != nil {
 		return errors.Join(err, l.Close())
 	}
@@ -235,7 +237,7 @@ func (d *Daemon) serve(conn net.Conn) {
 	case protocol.ConnShrink:
 		d.callers.shrink(conn)
 	case protocol.ConnLocks:
-		d.callers.watchLocks(conn)
+		d.callers.watchLocks(node, conn)
 	case protocol.ConnSocketCall:
 		d.surrogates.serveSocketCall(conn)
 	default:

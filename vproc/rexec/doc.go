@@ -48,7 +48,7 @@
 //
 // # Callers hosted by rexecd
 //
-// Such a caller usually does not keep running in its own process. The process shrinks to a minimal surrogate (package
+// A caller with Options.Small usually does not keep running. Its process shrinks to a minimal surrogate (package
 // surrogate), and rexecd runs the same caller code on its behalf (callerProcess). A journal lets a restarted rexecd
 // continue.
 //
@@ -70,6 +70,7 @@
 //	sessionTable        sessions.go             their session tokens, for reconnecting
 //	callerHost          hosted*.go              callers that run on behalf of surrogates
 //	journalStore        hosted_journal.go       their state that survives a restart
+//	pinTable            lock_pins.go            the locked files of callers
 //	forwarderSet        forwarder.go            output forwarders, for descendants that outlast a command
 //	intermediateTable   intermediate*.go        surrogates on nodes other than the home node
 //	childMirrors        children.go             local representatives of remote children
@@ -110,7 +111,7 @@
 //	outputForwarder       three
 //	intermediate          one
 //	processTable          one that looks for lost exit reports
-//	inherited locks       one in the relay, one in the caller's rexecd, and two until the command exits
+//	inherited locks       one in the relay, two in the caller's rexecd, and two until the command exits
 //	control, nodeLink     one each, for requests and events between the two daemons; two per tunnel
 //	watchSurrogate        one per surrogate without a relay, until the surrogate exits
 //
@@ -118,7 +119,7 @@
 //
 //   - handlers.mu guards the tables of a Server, or of all components of a Daemon, including those in packages
 //     migrate and stdio. It is acquired before nodeLink.mu, which guards process locations.
-//   - hangups.mu, control.mu and streamPool.mu are leaf locks.
+//   - hangups.mu, control.mu, pinTable.mu and streamPool.mu are leaf locks.
 //   - command.attachMu, command.wmu and caller.wmu are held while writing frames. caller.wmu is also held while the
 //     command migrates.
 //   - command.announceMu is held from announcing a migration until announcing its end. It is acquired before

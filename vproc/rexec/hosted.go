@@ -39,6 +39,8 @@ type hostedCaller struct {
 	known [][]byte           // siginfo_t of pending signals that the migrated process already has
 	kept  []int              // the descriptors that the surrogate keeps
 
+	session protocol.Session // identifies the surrogate; it has no token
+
 	unsent     []sys.Siginfo // the signals that the previous rexecd has left
 	brokenPipe [3]time.Time  // when KindBrokenPipe was sent for each stream; owned by receive
 
@@ -59,6 +61,7 @@ type callerHost struct {
 	forwarders *forwarderSet
 	journals   *journalStore
 	programs   *programStore
+	pins       *pinTable
 
 	byPID map[int32]*hostedCaller
 
@@ -68,7 +71,8 @@ type callerHost struct {
 // start runs the caller for a new or recovered surrogate. conn may be nil.
 func (ch *callerHost) start(j *journal, known [][]byte, conn net.Conn) {
 	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
-		dead: make(chan struct{}), quiet: make(chan struct{})}
+		dead: make(chan struct{}), quiet: make(chan struct{}),
+		session: protocol.Session{Caller: j.PID, Inode: inodeOf(j.pidfd)}}
 	ch.mu.Lock()
 	ch.byPID[j.PID] = h
 	ch.mu.Unlock()
@@ -130,7 +134,7 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 	}
 	if err == nil {
 		if !h.Migrated { // a process that has migrated took its locks along
-			h.kept = surrogate.Lockable(int(h.PID))
+			h.kept = surrogate.Lockable(int(h.PID), h.LockedStream)
 		}
 		// fails only if the process was killed
 		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...)
@@ -149,6 +153,9 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 		return nil
 	}
 	status, err := h.runCaller()
+	if h.LockedStream && poll.Closed(h.dead) { // the parent may want the lock at once
+		h.closeStreams(0, 1, 2)
+	}
 	if quiet(); poll.Closed(h.dead) {
 		<-h.p.Done()
 	}
@@ -171,7 +178,9 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 
 // exit ends the surrogate. The journal stays until then, or else a crash would leave the surrogate waiting forever.
 func (h *hostedCaller) exit(ws unix.WaitStatus) {
-	h.state.Finish(ws)
+	if h.state.Finish(ws); !h.exited.Load() {
+		h.killCommandFirst()
+	}
 	h.closeStreams(0, 1, 2)
 	h.host.deliverUsage(h.PID, ws, h.state.Progress().Used, func() { h.p.Exit(ws) })
 	h.drop()
@@ -182,6 +191,9 @@ func (h *hostedCaller) exit(ws unix.WaitStatus) {
 func (h *hostedCaller) surrogateEnded(bool) {
 	if close(h.dead); !h.exited.Load() {
 		h.awaitCommandEnd()
+	}
+	if !h.host.closing() {
+		h.host.pins.release(h.session.Inode, nil)
 	}
 	<-h.quiet
 	h.state.StopWorkers()

@@ -26,14 +26,15 @@ func (env *daemonEnv) callNodeDaemon(method string, params, reply any) bool {
 	return callSocket(ctx, api.Socket, method, params, reply) == nil
 }
 
-// askNode returns the result of ask, unless this node has no lease or the other one was declared dead.
+// askNode returns the result of ask, unless this node has no lease or the other one runs no processes.
 func (env *daemonEnv) askNode(node id.Node, ask func() lifecycle.Answer) lifecycle.Answer {
 	var status api.ClusterStatus
 	switch {
 	case !env.callNodeDaemon(api.MethodClusterStatus, api.StatusParams{}, &status) || !status.Serving:
 		return lifecycle.Unanswered
 	case !slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
-		return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
+		return n.Node == node && n.Role != api.RoleWitness &&
+			!slices.Contains([]api.State{api.NeverUp, api.KCleanup, api.UCleanup, api.Down}, n.State)
 	}):
 		return lifecycle.Gone
 	}
@@ -89,16 +90,27 @@ func (env *daemonEnv) killAnswer(node id.Node, pid id.PID, result error) lifecyc
 	return lifecycle.Delivered
 }
 
-// signalCommand signals a placed command without its link. Other commands cannot be found, and count as ended.
+// signalCommand signals the command without its link. A command that is not known to be placed is hung up instead.
 func (h *hostedCaller) signalCommand(sig unix.Signal) lifecycle.Answer {
-	node, placed := h.location()
-	if !placed || node == h.host.c.Node {
+	at := h.state.Progress()
+	switch _, finished := h.state.Finished(); {
+	case finished && !at.Opened && !at.Placed, at.Placed && at.Node == h.host.c.Node: // refused, or returning home
 		return lifecycle.Gone
+	case !at.Placed:
+		return h.host.revokeToken(at.Node, at.Token)
 	}
-	return h.host.signalOn(node, id.PID(h.PID), sig)
+	answer := h.host.signalOn(at.Node, id.PID(h.PID), sig)
+	switch {
+	case answer != lifecycle.Gone:
+	case h.state.Paused() || h.state.Progress().Token != at.Token: // it may have migrated
+		return h.host.revokeEverywhere(h.session)
+	case at.Received == 0: // it may be a hidden copy that is about to run
+		return h.host.revokeProcess(at.Node, h.session)
+	}
+	return answer
 }
 
-// killCommand kills a placed command, and waits until it has ended or its node is declared dead.
+// killCommand ends the command, and waits until it has ended or its node is declared dead.
 func (h *hostedCaller) killCommand() {
 	for range retry.Until(h.host.ctx, time.Millisecond, killPoll) {
 		if h.signalCommand(unix.SIGKILL) == lifecycle.Gone {
@@ -115,7 +127,6 @@ func (h *hostedCaller) awaitCommandEnd() {
 	if h.host.killingGuests() {
 		return
 	}
-	_, finished := h.state.Finished()
 	began := time.Now()
 	for range retry.Until(h.host.ctx, time.Millisecond, killPoll) {
 		sig := unix.Signal(0)
@@ -124,13 +135,7 @@ func (h *hostedCaller) awaitCommandEnd() {
 		} else if time.Since(began) > protocol.GraceTimeout {
 			sig = unix.SIGKILL
 		}
-		var answer lifecycle.Answer
-		if node, placed := h.location(); placed || finished || node == h.host.c.Node {
-			answer = h.signalCommand(sig)
-		} else {
-			answer = h.revoke()
-		}
-		if answer.ReleasesParent() {
+		if h.signalCommand(sig).ReleasesParent() {
 			return
 		}
 	}

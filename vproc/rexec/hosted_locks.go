@@ -18,12 +18,10 @@ import (
 
 // checkCallerUnlocked fails if a caller holds a lock, which it would lose if its command came home.
 func (ch *callerHost) checkCallerUnlocked(pid int32) error {
-	if h := ch.lookup(pid); h == nil {
-		return checkUnlocked(int(pid), append(surrogate.Lockable(int(pid)), 0, 1, 2)...)
-	} else if h.Migrated {
+	if h := ch.lookup(pid); h != nil && h.Migrated {
 		return nil
 	}
-	return checkUnlocked(int(pid), surrogate.Lockable(int(pid))...)
+	return checkUnlocked(int(pid), surrogate.Lockable(int(pid), true)...)
 }
 
 // checkUnlocked fails if closing one of these descriptors of a process could release a lock.
@@ -67,7 +65,7 @@ func holdsLock(pid, fd int) (bool, error) {
 	return len(locks) > 0, err
 }
 
-// killCommandFirst is called when the surrogate was killed and still has its descriptors. If they hold a lock, it
+// killCommandFirst is called before a surrogate that ends early loses its descriptors. If they hold a lock, it
 // kills the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for
 // that: it may be blocked by unread output, and only a living surrogate can reconnect it.
 func (h *hostedCaller) killCommandFirst() {

@@ -47,15 +47,16 @@ const shrinkAttempts = 3
 
 // shrink asks rexecd to host a caller, and waits for it until ctx ends. It returns the connection to the hosted
 // caller, or nil if the caller stays as it is. After an error, the request must not be sent.
-func (s *Server) shrink(ctx context.Context, peer *api.Peer, in *api.ExecRequest, req *protocol.Request,
+func (s *Server) shrink(ctx context.Context, call *api.Call, in *api.ExecRequest, req *protocol.Request,
 	unlocked bool) (net.Conn, error) {
-	if in.Small == nil || req.Spec.Place.PID == 0 || surrogate.Is(int(peer.PID)) {
+	peer := &call.Peer
+	if in.Small == nil || peer.PID == 0 || surrogate.Is(int(peer.PID)) {
 		return nil, nil
 	}
 	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in, Unlocked: unlocked,
 		Caller: protocol.CallerInfo{
 			PID: peer.PID, Name: req.Name(), Complaint: *in.Small, Term: in.Term, TTY: req.TTY,
-			Ignored: req.Spec.Ignored,
+			Ignored: ignoredBy(call),
 			User:    sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
 			Streams: [3]bool{in.Files&protocol.NoStdin == 0, true, true}}}
 	text, err := json.Marshal(o)
@@ -129,11 +130,7 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 		if err := image.LeaveUndo(p); err != nil {
 			ch.log.Warn("a command does not inherit SEM_UNDO adjustments", "op", "rexec", "pid", pid, "err", err)
 		}
-		if !o.Unlocked && !surrogate.KeepsStreams(pid) {
-			err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
-		}
-	}
-	if err == nil {
+		o.Caller.LockedStream = !o.Unlocked && checkUnlocked(pid, 0, 1, 2) != nil
 		program, err = ch.programs.installSurrogate(pid)
 	}
 	if err == nil {

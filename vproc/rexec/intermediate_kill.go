@@ -69,15 +69,14 @@ func (it *intermediateTable) recoverKills() {
 // kill kills the process and waits until it has ended, unless this node is killing its guests. It returns false if
 // rexecd stops first.
 func (s *signalForwarder) kill() bool {
-	delivered, began := false, time.Now()
+	home, began := id.PID(s.pid).Home(), time.Now()
 	for range retry.Until(s.env.ctx, time.Millisecond, killPoll) {
 		if s.env.killingGuests() {
 			return !s.env.closing()
 		}
 		ctx, cancel := context.WithTimeout(s.env.ctx, controlTimeout)
 		node, _, err := s.send(ctx, unix.SIGKILL, false)
-		missing := !delivered && errors.Is(err, unix.ESRCH) && node != id.PID(s.pid).Home()
-		if missing && time.Since(began) > protocol.GraceTimeout {
+		if time.Since(began) > protocol.GraceTimeout {
 			// It may have exited, while its surrogate waits for a reader of its output.
 			_, _, _ = s.send(ctx, unix.SIGKILL, true) // the next round shows the result
 		}
@@ -85,13 +84,10 @@ func (s *signalForwarder) kill() bool {
 			s.env.log.Warn("a parent may not kill its child, but sees it as killed", "op", "rexec", "pid", s.pid)
 			return true
 		}
-		delivered = delivered || err == nil
-		if missing {
-			continue // the process may be migrating
-		}
+		// A migration can hide the process, so its home node has the last word.
 		if node != 0 && s.env.askNode(node, func() lifecycle.Answer {
 			return s.env.killAnswer(node, id.PID(s.pid), err)
-		}) == lifecycle.Gone {
+		}) == lifecycle.Gone && s.env.revokeProcess(home, protocol.Session{Caller: s.pid}) == lifecycle.Gone {
 			return true
 		}
 	}

@@ -48,7 +48,8 @@ func (r *commandRunner) recoverLocks(keep *keeper.Client) map[lifecycle.Token]re
 		for i, l := range stored.Held {
 			held[l] = files[i]
 		}
-		found[stored.Token] = reservations{token: stored.Token, initial: stored.Initial, held: held, record: record}
+		found[stored.Token] = reservations{token: stored.Token, initial: stored.Initial, held: held, record: record,
+			recovered: true}
 	})
 	if err != nil {
 		r.log.Warn("cannot store inherited locks; their commands will not survive a rexecd crash",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,8 +29,8 @@ import (
 const (
 	// lockPoll is how often locks are checked: a process that shares the open file may release them.
 	lockPoll = 50 * time.Millisecond
-	// maxCallerLocks is how many locks are reserved for a command.
-	maxCallerLocks = 64
+	// maxCallerLocks is how many locks a command can inherit. Each takes a descriptor.
+	maxCallerLocks = 256
 )
 
 // sharedFile names a file on all nodes.
@@ -38,7 +39,7 @@ type sharedFile struct {
 	Alias        string // see sys.CFSGetAlias
 }
 
-// callerLock is a lock that a caller has inherited.
+// callerLock is a lock that a caller has inherited. The zero value stands for all that only its kernel knows.
 type callerLock struct {
 	sys.CFSLock
 	File sharedFile
@@ -47,30 +48,14 @@ type callerLock struct {
 
 // reservations are the locks that a node holds for a command. The zero value holds none.
 type reservations struct {
-	initial []callerLock
-	token   lifecycle.Token
-	record  *keeper.Record          // see storedLocks
-	held    map[callerLock]*os.File // owned by the goroutine of keepLocks once that runs
-	wanted  chan []callerLock       // capacity 1
-	stop    context.CancelFunc      // nil before keepLocks
-	ended   chan struct{}           // closed when the locks are released
-	finish  func()                  // releases them
-}
-
-// endToken returns the token with which a relay waits for the end of a command. No session has it.
-func endToken(token [protocol.TokenSize]byte) [protocol.TokenSize]byte {
-	token[0] = ^token[0]
-	return token
-}
-
-// awaitLockHolder waits until the command with this endToken, if any, has ended.
-func (r *commandRunner) awaitLockHolder(token [protocol.TokenSize]byte) {
-	r.mu.Lock()
-	ended := r.lockHolders[token]
-	r.mu.Unlock()
-	if ended != nil {
-		<-ended
-	}
+	initial   []callerLock
+	recovered bool // from the previous rexecd
+	token     lifecycle.Token
+	record    *keeper.Record          // see storedLocks
+	held      map[callerLock]*os.File // owned by the goroutine of keepLocks once that runs
+	wanted    chan []callerLock       // capacity 1
+	stop      context.CancelFunc      // nil before keepLocks
+	ended     chan struct{}           // closed when the locks are released
 }
 
 // reserveInherited reserves the locks in the request. keepLocks or abandon must follow.
@@ -87,8 +72,12 @@ func (c *command) reserveInherited() *Failure {
 	runner.mu.Unlock()
 	c.registerLocks(reservations{token: session.Token, initial: r.initial, held: map[callerLock]*os.File{},
 		record: runner.lockStore.NewRecord()})
-	// A lock that is missing while the caller lives was released on purpose, or cannot be reached from this node.
-	if !c.setLocks(r.initial) && c.from != 0 && c.committed == nil && !runner.existsOn(c.from, session.Caller) {
+	missing, err := c.setLocks(r.initial)
+	if err != nil {
+		return protocol.Failf(errno.Other, runner.c.Node, "%s: %v; take the lock in the command", c.req.Name(), err)
+	}
+	// A lock that is missing while the caller lives was released on purpose.
+	if missing && c.from != 0 && c.committed == nil && !runner.existsOn(c.from, session.Caller) {
 		return protocol.Failf(errno.Unavailable, runner.c.Node, "%s: an inherited lock was lost", c.req.Name())
 	}
 	return nil
@@ -96,22 +85,15 @@ func (c *command) reserveInherited() *Failure {
 
 // registerLocks gives the command new or recovered reservations. keepLocks or abandon must follow.
 func (c *command) registerLocks(locks reservations) {
-	r, runner := &c.locks, c.runner
-	*r = locks
-	r.wanted, r.ended = make(chan []callerLock, 1), make(chan struct{})
-	r.finish = func() {
-		r.releaseExcept(nil)
-		r.record.Drop()
-		runner.mu.Lock()
-		defer runner.mu.Unlock()
-		if key := endToken(r.token); runner.lockHolders[key] == r.ended { // the command may have started again
-			delete(runner.lockHolders, key)
-		}
-		close(r.ended)
-	}
-	runner.mu.Lock()
-	defer runner.mu.Unlock()
-	runner.lockHolders[endToken(r.token)] = r.ended
+	c.locks = locks
+	c.locks.wanted, c.locks.ended = make(chan []callerLock, 1), make(chan struct{})
+}
+
+// finish releases the locks.
+func (r *reservations) finish() {
+	r.releaseExcept(nil)
+	r.record.Drop()
+	close(r.ended)
 }
 
 // existsOn reports whether another node confirms that it has a process.
@@ -160,15 +142,23 @@ func (c *command) keepLocks() {
 	}
 	ctx, stop := context.WithCancel(c.runner.ctx)
 	r.stop = stop
+	if !r.recovered || slices.Contains(r.initial, callerLock{}) { // the other locks may have changed since
+		c.noteUncopied(r.initial)
+	}
 	c.runner.tasks.Go(func() { defer stop(); poll.WaitExit(c.p.pid, ctx.Done()) })
 	c.runner.tasks.Go(func() {
 		defer r.finish()
+		defer c.noteUncopied(nil)
 		for {
 			select {
 			case <-ctx.Done():
 				return
 			case locks := <-r.wanted:
-				c.setLocks(locks)
+				if _, err := c.setLocks(locks); err != nil {
+					c.runner.log.Warn("a command will be killed if its caller's node fails",
+						"op", "rexec", "pid", c.p.pid, "err", err)
+				}
+				c.noteUncopied(locks)
 				c.runner.mu.Lock()
 				c.req.Locks = string(encodeLocks(locks)) // for the next migration
 				c.runner.mu.Unlock()
@@ -199,11 +189,12 @@ func (r *reservations) lost() bool {
 	return false
 }
 
-// setLocks reserves locks and then releases all others. It reports whether it got them all.
-func (c *command) setLocks(locks []callerLock) (complete bool) {
-	held, complete := c.locks.held, true
+// setLocks reserves locks and then releases all others. It reports whether one no longer exists, or is unknown to the
+// daemon of an earlier release.
+func (c *command) setLocks(locks []callerLock) (missing bool, failed error) {
+	held := c.locks.held
 	for _, l := range locks {
-		if _, ok := held[l]; ok {
+		if held[l] != nil || l == (callerLock{}) {
 			continue
 		}
 		fd, err := c.runner.openShared(l.File)
@@ -215,13 +206,16 @@ func (c *command) setLocks(locks []callerLock) (complete bool) {
 			held[l] = os.NewFile(uintptr(fd), "reserved lock")
 			continue
 		}
-		_, complete = unix.Close(fd), false
-		c.runner.log.Warn("cannot reserve an inherited lock; it will be lost if the caller's node fails",
-			"op", "rexec", "command", c.req.Name(), "source", l.File.Source, "err", err)
+		_ = unix.Close(fd)
+		if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTTY) {
+			missing = true
+		} else {
+			failed = fmt.Errorf("copy an inherited lock on %s: %w", l.File.Source, err)
+		}
 	}
 	c.locks.releaseExcept(locks)
 	c.storeLocks()
-	return complete
+	return missing, failed
 }
 
 func (r *reservations) releaseExcept(locks []callerLock) {

@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
@@ -25,9 +27,14 @@ import (
 type inheritedFile struct {
 	sharedFile     // zero if only the kernel knows its locks
 	number     int // in the caller
-	fd         int // the duplicate in rexecd
+	fd         int // the duplicate in rexecd; -1 once it is pinned
 	unlocked   bool
 }
+
+// uncopyable reports whether the file has a lock that no other node can reserve.
+func (f inheritedFile) uncopyable() bool { return f.Alias == "" && !f.unlocked }
+
+var errTooManyLocks = errors.New("too many locks to copy")
 
 // lockCandidates returns the inheritable descriptors of a process that have a lock in the kernel, or whose locks ssi
 // manages. It waits for no file system.
@@ -65,8 +72,9 @@ func lockCandidates(pid int) (files []inheritedFile) {
 }
 
 // watchLocks serves ConnLocks. It keeps a caller's locked files open until the relay closes conn, and sends KindLocks
-// at first and after each change. If there are no locks, it sends an empty list as KindClosed instead.
-func (ch *callerHost) watchLocks(conn net.Conn) {
+// at first and after each change. If there are no locks, it sends an empty list as KindClosed instead, and
+// if there are too many, KindError with one byte. A byte from the relay reports the exit of the command.
+func (ch *callerHost) watchLocks(node id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var caller protocol.Session
 	_, data, err := (&protocol.FrameReader{R: protocol.TimeoutConn{Conn: conn}}).Next()
@@ -79,50 +87,57 @@ func (ch *callerHost) watchLocks(conn net.Conn) {
 	}
 	defer func() { _ = unix.Close(pidfd) }()
 	files, err := duplicateLocked(pidfd, int(caller.Caller))
-	defer func() { closeFiles(files, func(inheritedFile) bool { return true }) }()
+	closeFiles := sync.OnceFunc(func() {
+		for _, f := range files {
+			_ = unix.Close(f.fd)
+		}
+	})
+	defer closeFiles()
 	if err != nil {
 		return
 	} else if !slices.ContainsFunc(files, func(f inheritedFile) bool { return !f.unlocked }) {
 		_, _ = conn.Write(protocol.Frame(protocol.KindClosed, encodeLocks(nil)...))
 		return
 	}
-	var told []byte
-	defer func() {
-		if told != nil && !ch.closing() {
-			_, _ = conn.Write(protocol.Frame(protocol.KindError)) // distinguishes this end from a restart
+	var pinned []*os.File
+	for i, f := range files {
+		if f.uncopyable() {
+			pinned, files[i].fd = append(pinned, os.NewFile(uintptr(f.fd), "pinned lock")), -1
 		}
-	}()
-	for !ch.closing() {
-		if locks, err := listLocks(caller, files); err == nil && !bytes.Equal(locks, told) {
-			told = locks
-			_, _ = conn.Write(protocol.Frame(protocol.KindLocks, locks...)) // the read fails too
-		}
-		_ = conn.SetReadDeadline(time.Now().Add(lockPoll))
-		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			return
-		}
-		if h := ch.lookup(caller.Caller); h != nil && h.killsFirst() { // these must end before its parent continues
-			if files = closeFiles(files, func(f inheritedFile) bool { return f.Alias == "" }); len(files) == 0 {
-				return
-			}
-		}
+	}
+	if len(pinned) > 0 && ch.pins.add(node, caller, pinned) != nil {
+		return
+	}
+	defer context.AfterFunc(ch.ctx, func() { _ = conn.Close() })()
+	told, exited := reportLocks(conn, caller, files)
+	if exited {
+		ch.pins.release(caller.Inode, &caller.Token)
+	}
+	if closeFiles(); told && !ch.closing() {
+		_, _ = conn.Write(protocol.Frame(protocol.KindError)) // distinguishes this end from a restart
 	}
 }
 
-// killsFirst reports whether killCommandFirst protects the surrogate's locks.
-func (h *hostedCaller) killsFirst() bool {
-	_, placed := h.location()
-	return placed
-}
-
-// closeFiles closes the files that match and returns the others.
-func closeFiles(files []inheritedFile, match func(inheritedFile) bool) []inheritedFile {
-	return slices.DeleteFunc(files, func(f inheritedFile) bool {
-		if match(f) {
-			_ = unix.Close(f.fd)
+// reportLocks sends the locks of a caller until the relay ends the watch.
+func reportLocks(conn net.Conn, caller protocol.Session, files []inheritedFile) (told, exited bool) {
+	for last := []byte(nil); ; {
+		locks, err := listLocks(caller, files)
+		if errors.Is(err, errTooManyLocks) && last == nil {
+			_, _ = conn.Write(protocol.Frame(protocol.KindError, 1))
+			return false, false
+		} else if err == nil && !bytes.Equal(locks, last) {
+			last = locks
+			_, _ = conn.Write(protocol.Frame(protocol.KindLocks, locks...)) // the read fails too
 		}
-		return match(f)
-	})
+		var next time.Time
+		if slices.ContainsFunc(files, func(f inheritedFile) bool { return f.Alias != "" }) {
+			next = time.Now().Add(lockPoll)
+		}
+		_ = conn.SetReadDeadline(next)
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			return last != nil, err == nil
+		}
+	}
 }
 
 // duplicateLocked duplicates the lockCandidates of a process. They must be closed, also after an error.
@@ -145,15 +160,20 @@ func duplicateLocked(pidfd, pid int) (files []inheritedFile, err error) {
 	return files, nil
 }
 
-// listLocks encodes the shared locks of a caller. It fails if one may have ended with the caller or its node's lease.
+// listLocks encodes the locks of a caller. It fails if one may have ended with the caller or its node's lease.
 func listLocks(caller protocol.Session, files []inheritedFile) ([]byte, error) {
 	var locks []callerLock
+	if slices.ContainsFunc(files, inheritedFile.uncopyable) {
+		locks = append(locks, callerLock{})
+	}
 	for _, f := range files {
 		if f.Alias == "" {
 			continue
 		}
 		all, err := sys.CFSHeldLocks(f.fd)
-		if err != nil && !errors.Is(err, unix.E2BIG) {
+		if errors.Is(err, unix.E2BIG) {
+			return nil, errTooManyLocks
+		} else if err != nil {
 			return nil, err
 		}
 		// An exiting process loses its descriptors before its locks.
@@ -161,19 +181,19 @@ func listLocks(caller protocol.Session, files []inheritedFile) ([]byte, error) {
 			return nil, err
 		}
 		for _, held := range all {
-			if held.Own && len(locks) < maxCallerLocks {
+			if held.Own {
 				locks = append(locks, callerLock{held.CFSLock, f.sharedFile, held.PID})
 			}
 		}
 	}
-	return encodeLocks(locks), nil
+	text := encodeLocks(locks)
+	if len(locks) > maxCallerLocks || len(text) > protocol.MaxData {
+		return nil, errTooManyLocks
+	}
+	return text, nil
 }
 
-// encodeLocks encodes as many locks as fit into a frame.
 func encodeLocks(locks []callerLock) []byte {
 	text, _ := json.Marshal(locks) // it has only numbers and strings
-	if len(text) > protocol.MaxData {
-		return encodeLocks(locks[:len(locks)-1])
-	}
 	return text
 }

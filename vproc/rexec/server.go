@@ -157,6 +157,7 @@ func (s *Server) Unfence() {
 // PeerDown ends the relays to a node that left the membership, and hangs up the
 // commands that its users run here.
 func (s *Server) PeerDown(node id.Node, cause string) {
+	s.killUncopied(node)
 	s.daemon.peerDown(node, cause)
 	s.c.Places.NodeDown(node)
 	s.failAll(protocol.Failf(errno.Unavailable, node, "left the cluster: %s", cause),

@@ -1,7 +1,6 @@
 package rexec
 
 import (
-	"context"
 	"errors"
 	"io"
 	"net"
@@ -9,8 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"ssi/internal/errno"
-	"ssi/internal/retry"
+	"ssi/internal/id"
 	"ssi/internal/wire"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/surrogate"
@@ -29,11 +27,11 @@ type lockWatch struct {
 }
 
 // watchLocks returns nil if a caller certainly has no locks.
-func (s *Server) watchLocks(session protocol.Session) *lockWatch {
+func (s *Server) watchLocks(node id.Node, session protocol.Session) *lockWatch {
 	if session.Caller == 0 || len(lockCandidates(int(session.Caller))) == 0 {
 		return nil
 	}
-	conn, err := s.daemon.dial(protocol.ConnLocks, 0)
+	conn, err := s.daemon.dial(protocol.ConnLocks, node)
 	if err != nil {
 		return &lockWatch{err: err, ended: true}
 	}
@@ -44,7 +42,7 @@ func (s *Server) watchLocks(session protocol.Session) *lockWatch {
 // addLocks starts the watch and adds the caller's locks to the request that starts its command.
 func (r *relay) addLocks(req *protocol.Request) (err error) {
 	for range startTries { // the successor of a killed rexecd answers
-		r.locks = r.s.watchLocks(req.Session)
+		r.locks = r.s.watchLocks(r.node, req.Session)
 		if err = r.locks.addTo(req); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
@@ -65,19 +63,24 @@ func (w *lockWatch) addTo(req *protocol.Request) error {
 	case err == nil && k == protocol.KindLocks:
 		req.Locks, w.listed = string(data), true
 		return w.conn.SetReadDeadline(time.Time{})
+	case err == nil && k == protocol.KindError && len(data) == 1:
+		err = errTooManyLocks
 	case errors.Is(err, io.EOF):
 		err = errors.New("the caller or rexecd has exited, or a lock was lost")
 	}
-	w.end() // without an error, there are no locks, or an older rexecd has refused
+	w.end(false) // without an error, there are no locks, or an older rexecd has refused
 	return err
 }
 
-// end makes rexecd close its descriptors. It waits only briefly, because a late release does no harm.
-func (w *lockWatch) end() {
+// end makes rexecd close its descriptors. It waits only briefly, because a late release does no harm. Unless the
+// command has exited or was never requested, rexecd keeps those that it has pinned.
+func (w *lockWatch) end(exited bool) {
 	if w == nil || w.ended {
 		return
 	}
-	w.ended = true
+	if w.ended = true; exited {
+		_, _ = w.conn.Write([]byte{1})
+	}
 	_ = w.conn.CloseWrite()
 	_ = w.conn.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
 	w.reader.Wait()
@@ -116,41 +119,4 @@ func (r *relay) reconnectCaller(remote net.Conn) {
 	if !r.callerClosed.Load() && !r.resultSent.Load() {
 		_ = remote.Close()
 	}
-}
-
-// releaseLocks ends the watch after the relay. If the caller is gone, it first waits for the end of the command.
-func (r *relay) releaseLocks() {
-	w := r.locks
-	if w == nil || w.ended {
-		return
-	}
-	defer w.end()
-	if !r.resumable || !r.callerClosed.Load() && protocol.CallerState(w.session) != protocol.CallerGone {
-		return
-	}
-	query := protocol.ResumeRequest{Session: protocol.Session{Token: endToken(w.session.Token)}}.Frame()
-	for range retry.Until(r.healthy, time.Millisecond, time.Second) {
-		if r.migrated.Load() || r.s.hasLeft(r.node) && r.node != r.s.c.Node || r.commandEnded(query) {
-			return
-		}
-	}
-}
-
-// commandEnded sends the query that commandRunner.awaitLockHolder delays, and reports whether it was answered.
-func (r *relay) commandEnded(query []byte) bool {
-	ctx, cancel := context.WithTimeout(r.healthy, protocol.OpenTimeout)
-	defer cancel()
-	if r.openStream(ctx, query) != nil {
-		return false
-	}
-	r.answered()
-	conn := r.remote
-	defer func() { _ = conn.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	k, data, err := (&protocol.FrameReader{R: conn}).Next()
-	if err != nil || k != protocol.KindError {
-		return false
-	}
-	f, err := protocol.DecodeFailure(data)
-	return err == nil && errno.Is(f, errno.NotFound)
 }

@@ -30,7 +30,7 @@ type relay struct {
 	remote    net.Conn
 	waker     *waker // continues a stopped caller
 	s         *Server
-	identity  proc.Place // the caller's identity, if the command should take it
+	identity  proc.Place // the caller's identity, if it is a surrogate
 	resumable bool       // the command outlives this relay, and the caller can reconnect
 	retried   bool       // the command may have started already
 
@@ -107,8 +107,8 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 		return errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 	}
 	if !in.Forwarder {
-		r.locks = s.watchLocks(b)
-		defer r.releaseLocks()
+		r.locks = s.watchLocks(r.node, b)
+		defer r.locks.end(false)
 	}
 	again := protocol.ResumeRequest{Session: b, UID: call.Peer.UID, Received: in.Received}
 	if err := r.reopen(ctx, again.Frame()); err != nil {
@@ -127,11 +127,6 @@ func (r *relay) open(ctx context.Context, req *protocol.Request) error {
 		r.resumable, req.Session, req.TTY = false, protocol.Session{}, nil
 	}
 	b, err := req.Append(nil)
-	if err != nil && req.Locks != "" {
-		r.s.log.Warn("the arguments leave no room to reserve inherited locks", "op", "rexec", "command", r.name)
-		req.Locks = ""
-		b, err = req.Append(nil)
-	}
 	if err != nil {
 		return errno.New(errno.Full, "", r.node, "%s: %w", r.name, err)
 	}
@@ -398,7 +393,7 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 			continue
 		}
 		if k == protocol.KindExit || k == protocol.KindError {
-			r.locks.end() // the caller's parent may want the lock at once
+			r.locks.end(!r.reconnecting.Load()) // the caller's parent may want the lock at once
 		}
 		r.waker.beforeSend(k)
 		if _, err := local.Write(in.Whole()); err != nil {

@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -19,6 +20,9 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	in *api.ExecRequest) error {
 	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, starting: true,
 		failState: newFailState()}
+	if in.Small != nil { // it becomes a surrogate even if the command gets a new PID
+		r.identity.PID = call.Peer.PID
+	}
 	r.reconnecting.Store(in.Again)
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return s.retryLater(call, node, in, f.Err)
@@ -32,14 +36,18 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	}
 	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
-	defer r.releaseLocks()
-	if err := r.addLocks(req); err != nil {
+	mayStart := in.Again
+	defer func() { r.locks.end(!mayStart) }()
+	if err := r.addLocks(req); errors.Is(err, errTooManyLocks) {
+		return errno.New(errno.Full, "", s.c.Node, "%w (the limit is %d); take them in the command",
+			err, maxCallerLocks)
+	} else if err != nil {
 		return errno.New(errno.Unavailable, "", s.c.Node, "list the inherited locks: %w", err)
 	}
 	var hosted net.Conn
 	r.beforeSend = sync.OnceValue(func() (err error) {
-		if r.resumable {
-			hosted, err = s.shrink(ctx, &call.Peer, in, req, r.locks == nil || r.locks.ended)
+		if mayStart = true; r.resumable {
+			hosted, err = s.shrink(ctx, call, in, req, r.locks == nil || r.locks.ended)
 		}
 		return err
 	})

@@ -1,7 +1,6 @@
 package surrogate
 
 import (
-	"bytes"
 	"fmt"
 	"math"
 	"slices"
@@ -15,24 +14,12 @@ import (
 // firstKept is the lowest descriptor that is not a standard stream.
 const firstKept = 3
 
-// KeepsStreams reports whether the kernel has a POSIX lock on a standard stream of a process. No other process can
-// hold or release such a lock.
-func KeepsStreams(pid int) bool {
-	for fd := range firstKept {
-		if info, _ := proc.File(pid, "fdinfo/"+strconv.Itoa(fd)); bytes.Contains(info, []byte(" POSIX ")) {
-			return true
-		}
-	}
-	return false
-}
-
 // Lockable returns the descriptors of a process, other than the standard streams, on which a lock may depend: regular
 // files, whose locks the kernel may not know, and all others that are locked. They are in ascending order. With
-// KeepsStreams, the standard streams count too.
-func Lockable(pid int) []int {
+// streams, the standard streams count too.
+func Lockable(pid int, streams bool) []int {
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // the process has ended
 	slices.Sort(fds)
-	streams := KeepsStreams(pid)
 	return slices.DeleteFunc(fds, func(fd int) bool {
 		if fd < firstKept && !streams {
 			return true

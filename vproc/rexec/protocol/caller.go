@@ -20,6 +20,8 @@ type CallerInfo struct {
 	Migrated  bool    `json:"Moved"` // a migration left the surrogate behind
 	Children  []int32 // the process's children when it migrated
 	Forwarder bool    `json:"Heir"` // an output forwarder; stream 0 receives terminal output
+
+	LockedStream bool `json:",omitempty"` // a standard stream may hold a lock, so the surrogate keeps it
 }
 
 // Progress is the changing state of a hosted caller. A restarted rexecd resumes from it and the CallerInfo. It is

@@ -15,7 +15,7 @@ const (
 	ConnMigration   = 'M' // the source; a migration stream
 	ConnOrder       = 'O' // the target; migration orders
 	ConnShrink      = 'S' // unused; a request to turn a caller into a surrogate
-	ConnLocks       = 'K' // unused; a KindLocks frame with the Session of a caller whose locks must be watched
+	ConnLocks       = 'K' // the command's node; a KindLocks frame with the Session of a caller with locks
 	ConnGuestTunnel = 'G' // the peer; a packet tunnel that the peer opened
 	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
 	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
