@@ -96,15 +96,17 @@ const panicSysctl, panicSeconds = "/proc/sys/kernel/panic", "10"
 
 // sysctls applies sysctl.d(5), and /etc/sysctl.conf after it.
 func (b *boot) sysctls(context.Context, func(string)) (string, error) {
+	var panicErr error
 	// By default a kernel waits forever after a panic, and the cluster would lack the node until someone resets it.
 	if _, given := b.cmdline.Get("panic"); !given && sys.FirstPIDNamespace() {
 		if now, _ := os.ReadFile(panicSysctl); string(now) == "0\n" {
-			_ = os.WriteFile(panicSysctl, []byte(panicSeconds), 0) // the files below report a read-only /proc/sys
+			panicErr = os.WriteFile(panicSysctl, []byte(panicSeconds), 0)
 		}
 	}
 	files := sysctlFiles([]string{"/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
 		"/lib/sysctl.d"})
-	return applySysctls("/proc/sys", append(files, "/etc/sysctl.conf"))
+	summary, err := applySysctls("/proc/sys", append(files, "/etc/sysctl.conf"))
+	return summary, errors.Join(panicErr, err)
 }
 
 // applySysctls sets what the files say; of a key set twice the last counts. A
