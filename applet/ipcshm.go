@@ -3,6 +3,7 @@ package applet
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -23,6 +24,9 @@ Existing names do not change. Setting it requires root.`,
 		Args: Args(0, 1), ValidArgs: []string{api.ShmAll, api.ShmRegular},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
+				if !slices.Contains(cmd.ValidArgs, args[0]) {
+					return Usagef("unknown scope %q; use %s or %s", args[0], api.ShmAll, api.ShmRegular)
+				}
 				_, err := Call[struct{}](cmd.Context(), env, api.MethodSetShmScope, api.ShmScope{Scope: args[0]})
 				return err
 			}

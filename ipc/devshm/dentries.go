@@ -9,17 +9,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/fuse"
 	"ssi/internal/retry"
 )
 
 // The kernel checks a name at each lookup, but it keeps a removed file until then. It also resolves ".." and getcwd(3)
-// without a request, so it must be made to look up a directory that another node has moved.
+// without a request, so it must be made to look up a directory that another node has moved, and to forget one that
+// another node has removed.
 
 const (
 	// opMoved is the Request with which a node reports that it has moved a directory.
 	opMoved = opShare + 33
 	// opPath is the Request for the path of a file below the root.
 	opPath = opShare + 34
+	// opRemoved is the Request with which a node reports that it has removed the directory Name from Node.
+	opRemoved = opShare + 35
 	// maxChanged is the maximum number of queued names, and of queued directories.
 	maxChanged = 1024
 )
@@ -68,22 +72,58 @@ func (t *tmpfs) path(node uint64) (string, error) {
 }
 
 // reportMove tells the other nodes that the caller has renamed a file, if that is a shared directory.
-func (q request) reportMove(a *Attr) error {
-	if a.kind() != unix.S_IFDIR || homeOf(a.GetNode()) == 0 && !q.s.tmpfs.inSharedTree(a.GetNode()) {
+// replaced is the directory that had the new name, or nil.
+func (q request) reportMove(a, replaced *Attr) error {
+	if a.kind() != unix.S_IFDIR || !q.s.sharedDirectory(a.GetNode()) {
 		return nil
 	}
 	q.Detach()
-	_, err := q.s.askOthers(q.ctx, &Request{Op: uint32(opMoved), Node: q.s.global(a.GetNode())})
+	_, err := q.s.askOthers(q.ctx, &Request{Op: uint32(opMoved), Node: q.s.global(a.GetNode()),
+		Replaced: q.s.global(replaced.GetNode())})
 	return err
+}
+
+// sharedDirectory reports whether all nodes see a directory.
+func (s *Server) sharedDirectory(dir uint64) bool {
+	return homeOf(dir) != 0 || s.tmpfs.inSharedTree(dir)
+}
+
+// removeAt executes the Unlink r at the home of the file at, which is the removed file or its directory. It reports the
+// removal of a shared directory to the other nodes.
+func (q request) removeAt(at uint64, r *Request) error {
+	report := q.Op == fuse.Rmdir && q.s.sharedDirectory(at)
+	_, err := q.do(homeOf(at), r)
+	if err != nil || !report {
+		return err
+	}
+	q.Detach()
+	_, err = q.s.askOthers(q.ctx, &Request{Op: uint32(opRemoved), Node: q.s.global(q.Node), Name: r.GetName()})
+	return err
+}
+
+// serveRemoved answers opRemoved. Like serveMoved, it does not wait for the kernel.
+func (s *Server) serveRemoved(ctx context.Context, r *Request) error {
+	select {
+	case s.changed <- dentry{s.kernelID(r.GetNode()), string(r.GetName())}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// kernelID converts a node ID from another node's request to the one that this kernel uses, or 0 if the file is gone.
+func (s *Server) kernelID(node uint64) uint64 {
+	if homeOf(node) == s.host.Self {
+		return s.own(node)
+	}
+	return node
 }
 
 // serveMoved answers opMoved. It must not wait for the lookup: a rename on this node may hold the locks for that, and
 // wait for the caller.
-func (s *Server) serveMoved(ctx context.Context, dir uint64) error {
-	if homeOf(dir) == s.host.Self {
-		dir = s.own(dir)
-	}
-	if dir == 0 || !s.conn.Knows(dir) {
+func (s *Server) serveMoved(ctx context.Context, r *Request) error {
+	dir, replaced := s.kernelID(r.GetNode()), s.kernelID(r.GetReplaced())
+	if dir == 0 || !s.conn.Knows(dir) && (replaced == 0 || !s.conn.Knows(replaced)) {
 		return nil
 	}
 	select {

@@ -89,8 +89,7 @@ func (q request) remove() error {
 		r.Flags = unix.AT_REMOVEDIR
 	}
 	if q.Node != fuse.Root {
-		_, err := q.do(homeOf(q.Node), r)
-		return err
+		return q.removeAt(q.Node, r)
 	}
 	for tried := uint64(0); ; { // a rename may give the name to another node's file
 		a, err := q.find(q.Node, q.Name)
@@ -98,7 +97,7 @@ func (q request) remove() error {
 			return cmp.Or[error](err, unix.ENOENT)
 		}
 		tried = a.GetNode()
-		if _, err = q.do(homeOf(tried), r); !errors.Is(err, unix.ENOENT) {
+		if err = q.removeAt(tried, r); !errors.Is(err, unix.ENOENT) {
 			return err
 		}
 	}
@@ -149,7 +148,7 @@ func (q request) rename() error {
 			return unix.EIO
 		}
 		moved, _ := q.find(to.Node, q.Name2) // it may have been renamed again, which is reported separately
-		return cmp.Or(q.finishRename(home, replaced), q.reportMove(moved))
+		return cmp.Or(q.finishRename(home, replaced), q.reportMove(moved, nil))
 	}
 	moved, err := q.find(q.Node, q.Name)
 	if err != nil {
@@ -166,6 +165,10 @@ func (q request) rename() error {
 	defer release()
 	if to.Node == fuse.Root && homeOf(replaced.GetNode()) == 0 {
 		replaced, _ = q.s.tmpfs.lookup(to.Node, q.Name2)
+	}
+	target := replaced
+	if to.Node != fuse.Root && moved.kind() == unix.S_IFDIR {
+		target, _ = q.find(to.Node, q.Name2) // usually there is none
 	}
 	if homeOf(replaced.GetNode()) == home {
 		replaced = nil
@@ -184,7 +187,7 @@ func (q request) rename() error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(q.finishRename(home, replaced.GetNode()), q.reportMove(moved))
+	return cmp.Or(q.finishRename(home, replaced.GetNode()), q.reportMove(moved, target))
 }
 
 // checkReplace fails if a rename cannot replace a file of another home, which may be nil.
@@ -215,7 +218,7 @@ func (q request) finishRename(home id.Node, replaced uint64) (err error) {
 	to := q.NodeIn()
 	if to.Flags&unix.RENAME_EXCHANGE != 0 {
 		other, _ := q.find(q.Node, q.Name) // as in rename
-		return q.reportMove(other)
+		return q.reportMove(other, nil)
 	}
 	if to.Flags&unix.RENAME_WHITEOUT != 0 {
 		r := &Request{Op: uint32(opWhiteout), Node: q.Node, Name: []byte(q.Name),

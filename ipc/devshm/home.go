@@ -112,7 +112,9 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	case op == opSettle:
 		return &Reply{}, s.settle(ctx, r.GetEpoch())
 	case op == opMoved:
-		return &Reply{}, s.serveMoved(ctx, r.GetNode())
+		return &Reply{}, s.serveMoved(ctx, r)
+	case op == opRemoved:
+		return &Reply{}, s.serveRemoved(ctx, r)
 	case op == fuse.Unlink || op == fuse.Rename:
 		if earlier, err := s.tmpfs.outcomes.find(r.GetOrigin()); earlier != nil || err != nil {
 			return failure(err), s.replacements.await(ctx, func() {})

@@ -24,6 +24,7 @@ func TestShmTree(t *testing.T) {
 	step("node-local directory", shmLocalDirectory)
 	step("scope", shmScope)
 	step("moved directory", shmMovedDirectory)
+	step("removed directory", shmRemovedDirectory)
 	step("migration", shmTreeMigration)
 	step("declared dead", shmNamesOfDeadNode)
 	c.Subtest("interrupted rename", shmInterruptedRename)
@@ -73,10 +74,10 @@ onnode 2 localview touch app/file; mv app/file .; ls; localview mkdir app; ! ls 
 
 // With the scope of an upgraded cluster, each node has its own directories.
 func shmScope(c *harness.Cluster) {
-	c.Expect(nil, `cd /dev/shm; ssi ipc shm; ssi ipc shm some 2>&1; ssi ipc shm regular; ssi ipc shm
+	c.Expect(nil, `cd /dev/shm; ssi ipc shm; ssi ipc shm some 2>&1; echo $?; ssi ipc shm regular; ssi ipc shm
 for n in 1 2; do onnode $n sh -c "mkdir -p a/b; mv a/b b; ln -s $n b/l"; done
 ssi ipc shm all; mkdir new; for n in 1 2; do onnode $n readlink b/l; done; onnode 3 ls`,
-		"^all\n.*unknown scope.*\nregular\n1\n2\nnew\n$")
+		"^all\n.*unknown scope.*\nTry .*\n2\nregular\n1\n2\nnew\n$")
 }
 
 // A working directory follows a rename on another node.
@@ -85,6 +86,16 @@ func shmMovedDirectory(c *harness.Cluster) {
 onnode 3 sh -c "cd /dev/shm; mv a/b c/new"
 timeout 20 sh -c "until readlink /proc/self/cwd | grep -x /dev/shm/c/new; do :; done"; ls ..; mv ../new ../../a/b'; done`,
 		"^(/dev/shm/c/new\nnew\n){2}$")
+}
+
+// A working directory that another node has removed or replaced does not become the new directory of that name.
+func shmRemovedDirectory(c *harness.Cluster) {
+	for _, change := range []string{"rm -r a; mkdir -p a/b", "rmdir a/b; mkdir a/b", "mkdir a/c; mv -T a/c a/b"} {
+		c.Expect(nil, `for n in 1 2; do rm -rf /dev/shm/a; mkdir -p /dev/shm/a/b; onnode $n sh -ec 'cd /dev/shm/a/b
+(cd /dev/shm; onnode 3 sh -c "`+change+`")
+timeout 20 sh -c "until readlink /proc/self/cwd | grep deleted; do :; done" 2>/dev/null'; done`,
+			`^(/dev/shm/a/b \(deleted\)\n){2}$`)
+	}
 }
 
 // A process keeps its working directory and its files. An open directory prevents the migration.
