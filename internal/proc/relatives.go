@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // Relatives is where a process of this node stands: fields 3 to 8 of proc_pid_stat(5).
@@ -72,11 +74,14 @@ func parseRelatives(s string) (r Relatives, ok bool) {
 	return r, true
 }
 
-// Others is the processes in /proc but this one.
+// Others is the processes in /proc but this one and its helpers, which share its descriptor table.
 func Others() []int {
 	pids, _ := Numbers("/proc") // no role could have started without it
 	self := os.Getpid()
-	return slices.DeleteFunc(pids, func(pid int) bool { return pid == self })
+	return slices.DeleteFunc(pids, func(pid int) bool {
+		order, err := sys.Compare(self, pid, sys.KcmpFiles, 0, 0)
+		return pid == self || order == 0 && err == nil
+	})
 }
 
 // Numbers lists the processes in /proc, or the threads or descriptors in a directory task or fd, by number.

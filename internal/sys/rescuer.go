@@ -29,12 +29,18 @@ type Rescuer struct {
 	exit    unix.PollFd
 	message unix.Msghdr
 	data    unix.Iovec
-	rights  []byte
+	rights  [unix.SizeofCmsghdr + 8]byte
+	fork    cloneArgs
+	forked  int64 // its result
 }
 
 // StartRescuer starts a Rescuer that reads a 32-bit descriptor number at an offset of file. The file must stay open
 // until Close.
 func StartRescuer(file *os.File, offset int) (*Rescuer, error) {
+	return newRescuer(file, offset, false)
+}
+
+func newRescuer(file *os.File, offset int, fork bool) (*Rescuer, error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
@@ -43,7 +49,7 @@ func StartRescuer(file *os.File, offset int) (*Rescuer, error) {
 	self, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err == nil {
 		r.fds = append(r.fds, self)
-		err = r.start(r.script(self, int(file.Fd()), offset, ends[1]))
+		err = r.start(r.script(self, int(file.Fd()), offset, ends[1]), fork)
 	}
 	if err != nil {
 		r.closeFiles()
@@ -56,7 +62,8 @@ func (r *Rescuer) script(self, file, offset, socket int) []Call {
 	address := func(p unsafe.Pointer) uint64 { return uint64(uintptr(p)) } // r is on the heap
 	copy(r.name[:], "ssi-rescuer")
 	r.exit = unix.PollFd{Fd: int32(self), Events: unix.POLLIN}
-	r.data, r.rights = unix.Iovec{Base: &r.name[0], Len: 1}, unix.UnixRights(-1)
+	r.data = unix.Iovec{Base: &r.name[0], Len: 1}
+	copy(r.rights[:], unix.UnixRights(-1))
 	r.message = unix.Msghdr{Iov: &r.data, Iovlen: 1, Control: &r.rights[0], Controllen: uint64(len(r.rights))}
 	number := address(unsafe.Pointer(&r.rights[unix.CmsgLen(0)]))
 	return []Call{
@@ -68,7 +75,7 @@ func (r *Rescuer) script(self, file, offset, socket int) []Call {
 	}
 }
 
-func (r *Rescuer) start(calls []Call) error {
+func (r *Rescuer) start(calls []Call, fork bool) error {
 	j := newJob(len(calls))
 	if err := j.add(calls); err != nil {
 		return err
@@ -81,9 +88,16 @@ func (r *Rescuer) start(calls []Call) error {
 		flags: unix.CLONE_VM | unix.CLONE_FILES | unix.CLONE_FS | unix.CLONE_PIDFD,
 		pidfd: uint64(uintptr(unsafe.Pointer(&j.pidfd))),
 	}
+	if fork {
+		r.addFork(j)
+	}
 	started := make(chan int64, 1)
 	go onThisThread(func() error { // any other thread may become a tracer, which waits for all of its children
 		pid := deputyClone(&j.clone, unsafe.Sizeof(j.clone), &j.ops[0], uintptr(len(j.ops)), &j.mask)
+		if fork && pid > 0 {
+			reap(int(pid))
+			pid = cmp.Or(r.forked, -int64(unix.EINTR))
+		}
 		if started <- pid; pid > 0 {
 			reap(int(pid))
 		}
@@ -97,6 +111,9 @@ func (r *Rescuer) start(calls []Call) error {
 	r.job, r.fds = j, append(r.fds, int(j.pidfd))
 	return nil
 }
+
+// Exited reports whether the process was killed.
+func (r *Rescuer) Exited() bool { return len(r.reaped) > 0 }
 
 // Close ends the process and waits for it.
 func (r *Rescuer) Close() {

@@ -23,7 +23,8 @@
 // # Goroutines and locks
 //
 // Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, three for the
-// lease, three per link, one per resynchronization, and one per object being registered.
+// lease, three per link, one per resynchronization, one per object being registered, and one per process that the
+// previous iod has left parked (attempt.go). One more waits for the rescuer.
 // A temporary thread freezes each process. Service.mu
 // guards all state and is held from reading an event until the event is recorded. It is never held while freezing a
 // process or writing to a connection.

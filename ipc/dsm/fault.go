@@ -92,7 +92,7 @@ func (s *Service) read(fd int) *fault {
 	if e.Event == 0 { // without an error, a signal has ended the wait
 		if err != nil {
 			s.noHelper.Do(func() {
-				s.h.Log.Warn("cannot start a helper process; fork and munmap wait for it", "op", "dsm", "err", err)
+				s.h.Log.Warn("cannot start a helper process; shared memory waits for it", "op", "dsm", "err", err)
 			})
 			s.unlock()
 			_ = retry.Pause(s.ctx, time.Millisecond) // epoll reports the descriptor again

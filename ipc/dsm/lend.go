@@ -44,18 +44,26 @@ func newUserfault(p *inject.Process, t *inject.Thread) (*os.File, error) {
 // called: they must not get the device, or the userfaultfd. pidfd_getfd(2) needs it to be dumpable, which who shares
 // its memory could make it again.
 func seclude(p *inject.Process, t *inject.Thread) (end func(), err error) {
-	for _, pid := range proc.Others() {
-		for _, kind := range [...]int{sys.KcmpVM, sys.KcmpFiles} {
-			if order, err := sys.Compare(t.TID, pid, kind, 0, 0); order == 0 && err == nil && pid != p.PID {
-				return nil, fmt.Errorf("process %d shares its address space or descriptor table", pid)
-			}
-		}
+	if err := checkUnshared(p.PID, t.TID); err != nil {
+		return nil, err
 	}
 	if dumpable, err := t.Call("prctl", unix.SYS_PRCTL, unix.PR_GET_DUMPABLE); dumpable != 1 || err != nil {
 		return func() {}, err
 	}
 	_, err = t.Call("prctl", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
 	return func() { _, _ = t.Call("", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1) }, err
+}
+
+// checkUnshared fails if another process has the address space or descriptor table of a thread.
+func checkUnshared(pid, tid int) error {
+	for _, other := range proc.Others() {
+		for _, kind := range [...]int{sys.KcmpVM, sys.KcmpFiles} {
+			if order, err := sys.Compare(tid, other, kind, 0, 0); order == 0 && err == nil && other != pid {
+				return fmt.Errorf("process %d shares its address space or descriptor table", other)
+			}
+		}
+	}
+	return nil
 }
 
 // begin prepares a new userfaultfd, and takes it.

@@ -10,7 +10,6 @@ import (
 	"math"
 	"os"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -140,19 +139,19 @@ func (s *Service) recover() (err error) {
 	if s.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}
-	if s.events, err = openEventLog(keeper.RunDir + "/dsm.event"); err != nil {
+	const storedEvents = "shared memory events"
+	store := func(socket *os.File) error { return s.h.Keep.Put(storedEvents, socket) }
+	if s.events, err = openEventLog(keeper.RunDir+"/dsm.event", store); err != nil {
 		return err
 	}
-	s.attempts = loadAttempts()
 	left := heritage{}
 	err = s.h.Keep.Replace("shared memory", s.shelf, func(set []*os.File) { left.take(s, set) })
-	const storedEvents = "shared memory events"
-	parked, _ := s.h.Keep.Take(storedEvents) // the first daemon finds none
-	s.events.replay(left, parked)
+	socket, _ := s.h.Keep.Take(storedEvents) // the first daemon finds none
+	s.events.replay(left, socket)
 	left.resume(s)
 	s.events.done()
-	_ = parked.Close()
-	return cmp.Or(err, s.h.Keep.Put(storedEvents, s.events.parked))
+	_ = socket.Close()
+	return cmp.Or(err, s.h.Keep.Drop(storedEvents))
 }
 
 // take puts a set on the new shelf.
@@ -257,11 +256,7 @@ func (o *Object) resume(marked []coherence.Page) {
 			"op", "dsm",
 			"object", o.Key.Name, "pages", len(lost))
 	}
-	attempted := slices.ContainsFunc(o.s.attempts, func(a *attempt) bool { return a.Key == o.Key })
-	if attempted { // so that the repeated call is not passed to the kernel
-		o.used = time.Now()
-	}
-	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 || shrinking || attempted {
+	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings)+len(o.visits) > 0 || shrinking {
 		o.direct(lost)
 		o.doubt()
 	}

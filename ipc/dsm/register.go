@@ -105,8 +105,6 @@ func (o *Object) holdLocked() {
 // A userfaultfd takes no shared mapping that can never be written to. Such a one is private instead, and shows the
 // pages of the file all the same.
 func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (at uint64, _ error) {
-	end := o.beginAttempt(p.PID, t, r)
-	defer func() { end(at) }()
 	uffd, err := newUserfault(p, t)
 	if err != nil {
 		return 0, err
@@ -135,8 +133,7 @@ func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (at uint6
 	size := r.size()
 	err = o.register(p.PID, uffd, window{at, at + size, r.Offset}, r.Flags&unix.MAP_TYPE == unix.MAP_PRIVATE)
 	if err == nil {
-		prot := uint64(r.Prot & (unix.PROT_READ | unix.PROT_WRITE | unix.PROT_EXEC))
-		err = t.Complete(at, unix.SYS_MPROTECT, [6]uint64{at, size, prot})
+		_, err = call(t, unix.SYS_MPROTECT, at, size, r.Prot&(unix.PROT_READ|unix.PROT_WRITE|unix.PROT_EXEC))
 	}
 	if err != nil {
 		_, _ = call(t, unix.SYS_MUNMAP, at, size)

@@ -201,7 +201,7 @@ func TestResync(t *testing.T) {
 
 // A child's userfaultfd is served once after a restart. If it was not saved, the object is given up.
 func TestForkIsReplayed(t *testing.T) {
-	l, err := openEventLog(filepath.Join(t.TempDir(), "event"))
+	l, err := openEventLog(filepath.Join(t.TempDir(), "event"), nil)
 	testkit.Must(t, err)
 	child := memoryFile(t, "child", "")
 	event, err := binary.Append(nil, binary.NativeEndian,
@@ -209,19 +209,23 @@ func TestForkIsReplayed(t *testing.T) {
 	testkit.Must(t, err)
 	r := &remains{mappings: serviceOf(t).newObject(1, Key{})}
 	parent, _ := r.mappings.add(memoryFile(t, "parent", ""), layout{}) // epoll refuses a regular file
-	_, err = parent.file.WriteAt(event, 0)
-	testkit.Must(t, err)
+	copy(l.mem[offEvent:], event)
 	sys.StoreKept(l.mem[offMapping:], int64(parent.inode))
-	testkit.Must(t, l.readInHelper(int(parent.uffd)))
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	testkit.Must(t, err)
+	socket := os.NewFile(uintptr(ends[0]), "rescuer")
+	defer func() { _ = socket.Close() }()
+	testkit.Must(t, unix.Sendmsg(ends[1], []byte{0}, unix.UnixRights(int(child.Fd())), nil, 0))
+	testkit.Must(t, unix.Close(ends[1]))
 	testkit.Must(t, child.Close())
 	for range 2 {
-		if l.replay(heritage{1: r}, l.parked); len(r.mappings.mappings) != 2 || r.damage != nil {
+		if l.replay(heritage{1: r}, socket); len(r.mappings.mappings) != 2 || r.damage != nil {
 			t.Fatalf("%d mappings, want 2: %v", len(r.mappings.mappings), r.damage)
 		}
 	}
-	l.done()
-	copy(l.mem[offEvent:], event)
-	if l.replay(heritage{1: r}, l.parked); r.damage == nil {
+	_, err = socket.Read(make([]byte, 1))
+	testkit.Must(t, err)
+	if l.replay(heritage{1: r}, socket); r.damage == nil {
 		t.Error("the object continues without the child's userfaultfd")
 	}
 }

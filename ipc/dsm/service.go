@@ -135,6 +135,7 @@ func (s *Service) Run(ctx context.Context) error {
 	s.tasks.Go(func() { s.h.FollowLease(s.ctx, s.renewMembership) })
 	s.tasks.Go(s.watchMembership)
 	s.tasks.Go(s.runAlarm)
+	s.undoAttempts()
 	s.settle()
 	s.tasks.Go(s.registerRecovered)
 	s.tasks.Go(s.serveFaults)
@@ -144,6 +145,7 @@ func (s *Service) Run(ctx context.Context) error {
 	s.wakeIn(1)
 	s.mu.Unlock()
 	s.tasks.Wait()
+	s.events.stopRescuer()
 	return nil
 }
 
@@ -285,6 +287,9 @@ func (s *Service) sweep() {
 			o.age()
 			o.tidy()
 			idle = idle && o.native()
+		}
+		if len(s.mappings) == 0 {
+			s.events.stopRescuer()
 		}
 		s.unlock()
 		if idle {

@@ -1,7 +1,6 @@
 package dsm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +31,6 @@ type stops struct {
 	passed   map[int]passed        // by thread: its last call that was let go on
 	spoilt   map[int]passed        // by thread: a call that it makes again, and is to fail
 	weeded   time.Time
-	attempts []*attempt // left by earlier daemons
 }
 
 type passed struct {
@@ -77,7 +75,7 @@ func (s *Service) Pass(c *gate.Call, key Key) bool {
 }
 
 // stop calls f, on a thread of its own, while a process stands still. told is that of inject.Seize; wanted is asked
-// just before, and while the process has another tracer.
+// just before, and while the process has another tracer. After a crash of iod, f may be left out; see change.
 func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told func(),
 	f func(*inject.Process) error) error {
 	s.mu.Lock()
@@ -111,7 +109,7 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 		} else if err != nil {
 			return err
 		}
-		return cmp.Or(f(p), p.Release())
+		return change(p, f)
 	})
 }
 
@@ -141,7 +139,7 @@ func awaitTurn(ctx context.Context, pid int, wanted func() bool) (leave func(), 
 // returns: a value, or an errno that is not wrapped. Any other error is logged, and is ENOMEM for the program. Instead
 // reports whether f has succeeded.
 //
-// If iod is killed before f has returned or called Thread.Complete, the thread repeats its call.
+// If iod is killed meanwhile, the thread repeats its call; see attempt.
 func (s *Service) Instead(ctx context.Context, c *gate.Call,
 	f func(*inject.Process, *inject.Thread) (uint64, error)) (done bool) {
 	who := statusOf(c.TID, "Tgid", "Uid")

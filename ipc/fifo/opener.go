@@ -224,8 +224,7 @@ func inodeAt(dir int, name string) (in inode, isFifo bool) {
 // openFifos returns the fifos that other processes have open for an access, S_IRUSR or S_IWUSR.
 func openFifos(access uint32) map[inode]bool {
 	open := map[inode]bool{}
-	pids, _ := proc.Numbers("/proc") // then vacate finds out by trying
-	for _, pid := range slices.DeleteFunc(pids, func(pid int) bool { return pid == os.Getpid() }) {
+	for _, pid := range proc.Others() {
 		dir, err := os.Open("/proc/" + strconv.Itoa(pid) + "/fd")
 		if err != nil { // it has ended
 			continue
