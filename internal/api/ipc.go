@@ -18,7 +18,7 @@ const (
 	// MethodListUndo is MethodTakeUndo without the change.
 	MethodListUndo = "ssi.ipc.ListUndo"
 	// These replace MethodKeepUndo and MethodTakeUndo, which remain for release e6d5524d. They take an UndoTransfer;
-	// root. MethodPendingUndo returns a list with iod's adjustment on the semaphore, or none if no transfer has begun.
+	// root. MethodPendingUndo returns a PendingUndo.
 	MethodBeginUndo   = "ssi.ipc.BeginUndo"
 	MethodPendingUndo = "ssi.ipc.PendingUndo"
 	MethodEndUndo     = "ssi.ipc.EndUndo"
@@ -71,8 +71,16 @@ type UndoTransfer struct {
 	PID     int32          `json:"pid"`
 	Daemon  int32          `json:"daemon"`            // the PID of the sender
 	Own     sys.Adjustment `json:"own"`               // what the process has now
-	Leaving bool           `json:"leaving,omitempty"` // iod is the recipient
+	Copy    bool           `json:"copy,omitempty"`    // iod is to copy Own; else the process is about to be changed
 	Reset   bool           `json:"reset,omitempty"`   // SETVAL has cleared the adjustment
+	Unknown bool           `json:"unknown,omitempty"` // Own could not be measured
+}
+
+// PendingUndo is iod's side of an UndoTransfer.
+type PendingUndo struct {
+	Begun    bool           `json:"begun"`
+	Changing bool           `json:"changing"` // the process may have been changed
+	Kept     sys.Adjustment `json:"kept"`     // what iod has now
 }
 
 // Undo is what a process has to undo on the semaphores of this node (SEM_UNDO).

@@ -137,13 +137,18 @@ func (do Semop) take(set, first, end int) (taken []Adjustment, _ error) {
 	return taken, nil
 }
 
+// Denied reports whether the thread may not alter a set. Its adjustments there then seem to be zero.
+func (do Semop) Denied(set int) bool {
+	impossible := appendOperation(appendOperation(nil, 0, -semMost, 0), 0, -1, 0)
+	return errors.Is(do(set, impossible), unix.EACCES)
+}
+
 // Forfeited finds a set that the thread may not alter, although it may have done so earlier: its process has
 // changed its credentials, or was the last to operate on a semaphore.
 func (do Semop) Forfeited(pid int, changedCredentials bool) (set int, found bool) {
 	const getPID = 11
-	impossible := appendOperation(appendOperation(nil, 0, -semMost, 0), 0, -1, 0)
 	for set, count := range OperatedSets() {
-		if !errors.Is(do(set, impossible), unix.EACCES) {
+		if !do.Denied(set) {
 			continue
 		} else if changedCredentials {
 			return set, true

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"sync"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -29,8 +28,8 @@ type deputies struct {
 	// alarm is a pipe that closes when iod dies. That interrupts all blocked calls: nobody could cancel them, and they
 	// might take a message for a caller that has exited.
 	alarm *os.File
-	pids  [pidCount]atomic.Bool // that deputies have had
-	quick *rate.Semaphore       // of quickDeputies
+	last  *lastUsers
+	quick *rate.Semaphore // of quickDeputies
 
 	mu    sync.Mutex
 	idle  []*deputy
@@ -97,7 +96,7 @@ func (all *deputies) get() (*deputy, error) {
 	if d := all.popIdle(); d != nil {
 		return d, nil
 	}
-	d := &deputy{}
+	d := &deputy{last: all.last}
 	if err := all.start(d); err != nil {
 		d.close()
 		if all.launcher.ctx.Err() != nil {
@@ -184,7 +183,7 @@ func (all *deputies) keep(d *deputy, arena, lifeline *os.File) error {
 			}
 		}
 	}
-	all.pids[pid-firstPID].Store(true)
+	all.last.addDeputy(pid)
 	d.box, err = all.shelf.Put(arena, d.pidfd, lifeline, alarm)
 	return err
 }
@@ -195,7 +194,7 @@ func (all *deputies) inherit(files []*os.File, l *ledger) (d *deputy, err error)
 	if len(files) < 3 {
 		return nil, fmt.Errorf("only %d files are stored", len(files))
 	}
-	d = &deputy{}
+	d = &deputy{last: all.last}
 	if d.pidfd, err = sys.Dup(files[1]); err == nil {
 		d.arena, err = mapArena(files[0])
 	}
@@ -213,11 +212,6 @@ func (all *deputies) inherit(files []*os.File, l *ledger) (d *deputy, err error)
 	defer all.mu.Unlock()
 	all.charge(uint32(d.get(fieldUser)))
 	return d, nil
-}
-
-// had reports whether a deputy has had a PID.
-func (all *deputies) had(pid int32) bool {
-	return pid >= firstPID && pid < firstPID+pidCount && all.pids[pid-firstPID].Load()
 }
 
 func (all *deputies) busy() int {

@@ -57,7 +57,11 @@ const (
 	fieldSet    // of that adjustment
 	fieldNumber
 	fieldTotal    // the sum of the process's and the deputy's
-	fieldFallback // see abandonTransfer
+	fieldMerged   // 1 if both had an adjustment
+	fieldChanging // 1 if the deputy's is the valid one
+	fieldCaller   // the PID that has made the last call
+	fieldNr       // the number of that call
+	fieldArgs     // its six arguments
 )
 
 var errDeputyDead = errors.New("the helper process was killed")
@@ -68,11 +72,20 @@ type deputy struct {
 	arena sys.Arena
 	pidfd *os.File
 	box   *keeper.Box
+	last  *lastUsers
 	who   *sys.Identity // its credentials; nil if unknown
 }
 
 func (d *deputy) get(f field) int64    { return sys.LoadKept(d.arena[f:]) }
 func (d *deputy) set(f field, v int64) { sys.StoreKept(d.arena[f:], v) }
+
+func (d *deputy) setFlag(f field, on bool) {
+	if on {
+		d.set(f, 1)
+	} else {
+		d.set(f, 0)
+	}
+}
 
 func mapArena(f *os.File) (sys.Arena, error) {
 	b, err := unix.Mmap(int(f.Fd()), 0, arenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
@@ -232,6 +245,7 @@ func (d *deputy) undoAll() {
 // job is a call on behalf of a remote process.
 type job struct {
 	*operation
+	pid    int32
 	who    sys.Identity
 	wait   bool
 	waiter *waiter // nil unless the call waits for a semaphore
@@ -257,6 +271,7 @@ func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
 		_ = d.await(ctx, d.begin(j)) // result covers its death
 		reply := d.result()
 		if j.ledger != nil {
+			d.last.note(d, reply)
 			j.ledger.store(j.key, reply)
 			d.set(fieldCall, 0)
 		} else if j.writes && reply.GetValue() >= 0 {
@@ -275,10 +290,13 @@ func (d *deputy) begin(j job) (number uint32) {
 	if len(memory) > 0 {
 		args[j.pointer] = sys.ArenaAddr + offMemory
 	}
-	if j.nr == unix.SYS_MSGRCV {
-		d.set(fieldReceives, 1)
-	} else {
-		d.set(fieldReceives, 0)
+	d.set(fieldCaller, int64(j.pid))
+	d.set(fieldNr, int64(j.nr))
+	for i, arg := range args {
+		d.set(fieldArgs+field(8*i), int64(arg))
+	}
+	d.setFlag(fieldReceives, j.nr == unix.SYS_MSGRCV)
+	if j.nr != unix.SYS_MSGRCV {
 		copy(d.arena[offMemory:], memory)
 	}
 	d.set(fieldTries, int64(busy))
@@ -319,6 +337,7 @@ func (d *deputy) recover(l *ledger) {
 		}
 		if d.get(fieldCall) != 0 && number == uint32(d.get(fieldOrders)) {
 			reply = d.result()
+			d.last.note(d, reply)
 		}
 	}
 	l.store(keyOf(uint64(d.get(fieldCall))), reply)

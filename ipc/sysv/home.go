@@ -39,7 +39,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	if err := s.undo.unchecked.await(ctx, from); err != nil {
 		return nil, err
 	}
-	j := job{operation: o, wait: wait, key: callKey{from, r.GetSeq()},
+	j := job{operation: o, pid: r.GetPid(), wait: wait, key: callKey{from, r.GetSeq()},
 		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
 	if o.changes {
 		j.ledger = s.ledger
@@ -74,7 +74,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		reply, err = run(ctx)
 	}
 	if reply.GetDone() && reply.GetValue() >= 0 {
-		s.last.note(o, r.GetPid(), reply)
+		s.last.correct(o, reply)
 		if err := s.correct(ctx, o, reply); err != nil {
 			return nil, err
 		}

@@ -2,7 +2,8 @@ package sysv
 
 import (
 	"encoding/binary"
-	"maps"
+	"os"
+	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -10,98 +11,129 @@ import (
 	"ssi/internal/call"
 )
 
-// lastUsers is who of other nodes has last used the objects of this one. The kernel tells the PID of a deputy for
-// all of them (GETPID, msg_lspid, msg_lrpid), which is put right by this.
+// lastUsers records which processes of other nodes have last used the objects of this one. The kernel reports the PID
+// of a deputy for them (GETPID, msg_lspid, msg_lrpid).
+//
+// The file is sparse and outlives iod. It has regions of 32-bit words. The first marks the PIDs of deputies.
+// Each object has one with PIDs, indexed by the number of a semaphore or the offset in struct msqid64_ds.
 type lastUsers struct {
-	deputies *deputies
-
 	mu   sync.Mutex
-	pids map[object]map[int]int32 // by the number of a semaphore, or the offset in struct msqid64_ds
+	file *os.File
 }
+
+const regionSize = 1 << 30
 
 type object struct {
 	kind       string
 	identifier int32
 }
 
-// everyOne stands for the semaphores that have no PID of their own, after SETALL.
-const everyOne = -1
+// region returns the offset of a set's or queue's region.
+func (o object) region() int64 {
+	if o.kind == "msg" {
+		return (2*int64(o.identifier) + 2) * regionSize
+	}
+	return (2*int64(o.identifier) + 1) * regionSize
+}
 
-// note takes note of an operation of a process that has succeeded, and puts its reply right.
-func (l *lastUsers) note(o *operation, pid int32, reply *Reply) {
-	set, queue := object{"sem", int32(o.args[0])}, object{"msg", int32(o.args[0])}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch number, command := int(int32(o.args[1])), int32(o.args[2]); {
-	case o.nr == unix.SYS_SEMOP:
-		for at := 0; at < len(o.memory); at += operationSize {
-			l.of(set)[int(binary.NativeEndian.Uint16(o.memory[at:]))] = pid
+// kernelPID returns the last user that the kernel knows, or a negative number if the object has been removed.
+func (o object) kernelPID(which int) int64 {
+	if o.kind == "sem" {
+		return system(unix.SYS_SEMCTL, [6]uint64{uint64(o.identifier), uint64(which), call.GetPID}, 0, nil)
+	} else if b := layouts()[queues].describe(o.identifier); b != nil {
+		return int64(binary.NativeEndian.Uint32(b[which:]))
+	}
+	return -1
+}
+
+func (l *lastUsers) load(region int64, i int) int32 {
+	var word [4]byte
+	_, _ = l.file.ReadAt(word[:], region+4*int64(i)) // it is zero beyond the end
+	return int32(binary.NativeEndian.Uint32(word[:]))
+}
+
+func (l *lastUsers) store(region int64, i int, v int32) {
+	// Only the first write to a page can fail. The PID is then 0, as for a process in another namespace.
+	_, _ = l.file.WriteAt(binary.NativeEndian.AppendUint32(nil, uint32(v)), region+4*int64(i))
+}
+
+func (l *lastUsers) addDeputy(pid int) { l.store(0, pid, 1) }
+
+// note records the caller of a deputy's last call, if that has succeeded.
+func (l *lastUsers) note(d *deputy, reply *Reply) {
+	if !reply.GetDone() || reply.GetValue() < 0 {
+		return
+	}
+	arg := func(i field) int32 { return int32(d.get(fieldArgs + 8*i)) }
+	record := func(kind string, which int) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if o := (object{kind, arg(0)}); o.kernelPID(which) == d.get(fieldPID) { // else a later call has replaced it
+			l.store(o.region(), which, int32(d.get(fieldCaller)))
 		}
-	case o.nr == unix.SYS_MSGSND:
-		l.of(queue)[offLastSender] = pid
-	case o.nr == unix.SYS_MSGRCV && o.args[4]&msgCopy == 0:
-		l.of(queue)[offLastReceiver] = pid
-	case o.nr == unix.SYS_MSGCTL && o.writes:
-		queue.identifier = o.identifier(reply)
+	}
+	switch nr := d.get(fieldNr); {
+	case nr == unix.SYS_SEMOP:
+		for one := range slices.Chunk(d.arena[offMemory:][:arg(2)*operationSize], operationSize) {
+			record("sem", int(binary.NativeEndian.Uint16(one)))
+		}
+	case nr == unix.SYS_MSGSND:
+		record("msg", offLastSender)
+	case nr == unix.SYS_MSGRCV && arg(4)&msgCopy == 0:
+		record("msg", offLastReceiver)
+	case nr == unix.SYS_SEMCTL && arg(2) == call.SetVal:
+		record("sem", int(arg(1)))
+	case nr == unix.SYS_SEMCTL && arg(2) == call.SetAll:
+		for number := range countOf(layouts()[semaphores].describe(arg(0))) {
+			record("sem", number)
+		}
+	}
+}
+
+// correct replaces the PIDs of deputies in the reply to a successful call.
+func (l *lastUsers) correct(o *operation, reply *Reply) {
+	if o.nr == unix.SYS_SEMCTL && int32(o.args[2]) == call.GetPID {
+		reply.Value = int64(l.right(object{"sem", int32(o.args[0])}, int(int32(o.args[1])), int32(reply.GetValue())))
+	} else if o.nr == unix.SYS_MSGCTL && o.writes {
+		queue := object{"msg", o.identifier(reply)}
 		for _, at := range [...]int{offLastSender, offLastReceiver} {
 			told := int32(binary.NativeEndian.Uint32(reply.GetOut()[at:]))
-			binary.NativeEndian.PutUint32(reply.GetOut()[at:], uint32(l.instead(queue, at, told)))
+			binary.NativeEndian.PutUint32(reply.GetOut()[at:], uint32(l.right(queue, at, told)))
 		}
-	case o.nr != unix.SYS_SEMCTL:
-	case command == call.SetVal:
-		l.of(set)[number] = pid
-	case command == call.SetAll:
-		clear(l.of(set))
-		l.of(set)[everyOne] = pid
-	case command == call.GetPID:
-		reply.Value = int64(l.instead(set, number, int32(reply.GetValue())))
 	}
 }
 
-func (l *lastUsers) of(o object) map[int]int32 {
-	if l.pids == nil {
-		l.pids = map[object]map[int]int32{}
-	}
-	if l.pids[o] == nil {
-		l.pids[o] = map[int]int32{}
-	}
-	return l.pids[o]
-}
-
-// instead is the PID that the kernel should have told. l.mu is held.
-func (l *lastUsers) instead(o object, which int, told int32) int32 {
-	if !l.deputies.had(told) {
-		return told
-	}
-	if pid, ok := l.pids[o][which]; ok {
-		return pid
-	}
-	return l.pids[o][everyOne]
-}
-
-// right is instead for others.
+// right returns the PID that the kernel should have reported.
 func (l *lastUsers) right(o object, which int, told int32) int32 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.instead(o, which, told)
+	if l.load(0, int(told)) == 0 {
+		return told
+	}
+	return l.load(o.region(), which)
+}
+
+// nextRegion returns the first region at or after an offset that has data.
+func (l *lastUsers) nextRegion(from int64) (region int64, found bool) {
+	at, err := l.file.Seek(from, unix.SEEK_DATA)
+	return at &^ (regionSize - 1), err == nil
 }
 
 // has reports whether the kernel may be wrong about an object.
 func (l *lastUsers) has(kind string, identifier int32) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.pids[object{kind, identifier}] != nil
+	own := object{kind, identifier}.region()
+	region, found := l.nextRegion(own)
+	return kind != "shm" && identifier >= 0 && found && region == own
 }
 
 // sweep forgets the objects that were removed.
 func (l *lastUsers) sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.pids, func(o object, _ map[int]int32) bool {
-		place := semaphores
-		if o.kind == "msg" {
-			place = queues
+	for at, found := l.nextRegion(regionSize); found; at, found = l.nextRegion(at + regionSize) {
+		if n := at/regionSize - 1; layouts()[n%2].describe(int32(n/2)) == nil {
+			_ = unix.Fallocate(int(l.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at,
+				regionSize) // only frees memory
 		}
-		return layouts()[place].describe(o.identifier) == nil
-	})
+	}
 }

@@ -14,15 +14,24 @@ import (
 )
 
 // Names in PID 1's descriptor store.
-const storedMessages, storedDeputies = "sysv messages", "sysv deputies"
+const storedMessages, storedDeputies, storedUsers = "sysv messages", "sysv deputies", "sysv last users"
+
+// storedFile returns a memory file that outlives iod.
+func (s *Service) storedFile(name string) (*os.File, error) {
+	f, err := s.host.Keep.Take(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		if f, err = sys.MemoryFile(name, 0, nil); err == nil {
+			err = s.host.Keep.Put(name, f)
+		}
+	}
+	return f, err
+}
 
 // inherit opens the ledger and takes over the deputies of the previous iod.
 func (s *Service) inherit() error {
-	messages, err := s.host.Keep.Take(storedMessages)
-	if errors.Is(err, fs.ErrNotExist) {
-		if messages, err = sys.MemoryFile("ssi-messages", 0, nil); err == nil {
-			err = s.host.Keep.Put(storedMessages, messages)
-		}
+	messages, err := s.storedFile(storedMessages)
+	if err == nil {
+		s.last.file, err = s.storedFile(storedUsers)
 	}
 	if err == nil {
 		s.ledger, err = openLedger(filepath.Join(keeper.RunDir, "sysv.ledger"), messages)

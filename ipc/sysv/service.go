@@ -54,7 +54,7 @@ type Service struct {
 func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err error) {
 	s = &Service{host: h, kinds: newKinds(h), segments: segments, guests: guests{all: map[int32]*guest{}}}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
-	s.last.deputies = &s.deputies
+	s.deputies.last = &s.last
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
 	if err = s.deputies.open(launcher); err == nil {
 		err = s.inherit()

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
@@ -12,10 +14,12 @@ import (
 	"ssi/internal/sys"
 )
 
-// rexecd moves adjustments between a frozen process and its deputy, one semaphore at a time. During a transfer the
-// deputy has the sum of both adjustments if the process is leaving, so that SETVAL always finds a copy to clear. The
-// arena records that sum. A transfer ends when rexecd, or its successor, reports what the process has, and the deputy
-// keeps the rest. Each request can be repeated.
+// rexecd moves adjustments between a frozen process and its deputy, one semaphore at a time. At any moment, one side
+// has the valid adjustment, which only SETVAL changes, and the other side can be cleared. They swap roles when the
+// copy is complete and the original is still there. Each request can be repeated.
+//
+//	leaving:  the deputy gets a copy; fieldChanging is set; the process is cleared
+//	arriving: fieldChanging is set; the process gets a copy; fieldChanging is reset; the deputy is cleared
 
 // transferTime is how long the adjustments of a killed process wait for a living rexecd to end their transfer.
 const transferTime = 2 * time.Minute
@@ -36,7 +40,7 @@ func (u *undo) beginTransfer(ctx context.Context, t api.UndoTransfer) (none stru
 	if err != nil {
 		return none, err
 	}
-	if !t.Leaving {
+	if !t.Copy && t.Own.By == 0 { // it is arriving
 		p.setNode(u.host.Self)
 	}
 	err = p.adjust(func(sys.Semop) { failed = p.deputy.beginTransfer(t) })
@@ -53,41 +57,48 @@ func (d *deputy) beginTransfer(t api.UndoTransfer) error {
 		if err != nil {
 			return err
 		}
+		total := t.Own.By + kept.By
+		if total != int(int16(total)) {
+			return unix.ERANGE
+		}
 		d.set(fieldSet, int64(t.Own.Set))
 		d.set(fieldNumber, int64(t.Own.Number))
-		d.set(fieldTotal, int64(t.Own.By+kept.By))
-		if d.set(fieldFallback, 0); t.Leaving {
-			d.set(fieldFallback, int64(kept.By))
-		}
+		d.set(fieldTotal, int64(total))
+		d.setFlag(fieldMerged, t.Copy && kept.By != 0)
+		d.setFlag(fieldChanging, !t.Copy)
 		d.set(fieldDaemon, int64(t.Daemon))
 	}
-	if t.Leaving {
+	if t.Copy {
 		return do.Put(d.transferred(d.get(fieldTotal)))
 	}
+	d.setFlag(fieldChanging, true)
 	return nil
 }
 
 // pendingTransfer serves api.MethodPendingUndo.
-func (u *undo) pendingTransfer(ctx context.Context, t api.UndoTransfer) (kept []sys.Adjustment, err error) {
+func (u *undo) pendingTransfer(ctx context.Context, t api.UndoTransfer) (pending api.PendingUndo, err error) {
 	err = u.duringTransfer(ctx, t, func(d *deputy, do sys.Semop) error {
-		a, err := do.Get(d.transferred(0))
-		kept = append(kept, a)
+		kept, err := do.Get(d.transferred(0))
+		pending = api.PendingUndo{Begun: true, Changing: d.get(fieldChanging) != 0, Kept: kept}
 		return err
 	})
-	return kept, err
+	return pending, err
 }
 
 // endTransfer serves api.MethodEndUndo.
 func (u *undo) endTransfer(ctx context.Context, t api.UndoTransfer) (none struct{}, _ error) {
-	return none, u.duringTransfer(ctx, t, func(d *deputy, do sys.Semop) error {
-		defer d.set(fieldDaemon, 0)
-		total := d.get(fieldTotal)
-		if t.Reset {
-			return do.Put(d.transferred(0))
-		} else if t.Own.By == 0 && total != 0 { // the deputy has it all, unless SETVAL has cleared it
-			return nil
+	return none, u.duringTransfer(ctx, t, func(d *deputy, _ sys.Semop) error {
+		switch {
+		case t.Unknown:
+		case t.Reset:
+			d.setFlag(fieldMerged, false)
+		case t.Own.By != 0:
+			d.setFlag(fieldChanging, false)
+		default: // the deputy keeps it
+			d.set(fieldDaemon, 0)
 		}
-		return do.Put(d.transferred(total - int64(t.Own.By)))
+		u.dropTransfer(d)
+		return nil
 	})
 }
 
@@ -122,7 +133,7 @@ func (u *undo) takeLastTurn(p *process) bool {
 	for range retry.Until(u.ctx, time.Millisecond, 100*time.Millisecond) {
 		_ = p.take(context.Background(), false) // nothing ends this wait
 		if daemon := int32(p.deputy.get(fieldDaemon)); daemon == 0 || exited(daemon) || time.Now().After(deadline) {
-			p.deputy.abandonTransfer()
+			u.dropTransfer(p.deputy)
 			return true
 		}
 		<-p.turn
@@ -130,11 +141,18 @@ func (u *undo) takeLastTurn(p *process) bool {
 	return false
 }
 
-// abandonTransfer ends a transfer without knowing what the process has. It assumes that the process has the
-// adjustment, because applying that twice could release a semaphore that another process holds.
-func (d *deputy) abandonTransfer() {
-	if d.get(fieldDaemon) != 0 && d.become(ipcOwner()) == nil {
-		_ = sys.Semop(d.semop).Put(d.transferred(d.get(fieldFallback))) // fails only if the deputy was killed
+// dropTransfer ends a transfer, if there is one, by discarding the deputy's copy. That is correct only if the process
+// is known to have the whole adjustment. Otherwise the set is removed, so that its users get an error: a guess could
+// release a semaphore twice or never.
+func (u *undo) dropTransfer(d *deputy) {
+	switch a := d.transferred(0); {
+	case d.get(fieldDaemon) == 0:
+	case d.get(fieldChanging) != 0 || d.get(fieldMerged) != 0:
+		u.host.Log.Error("removing a semaphore set: a migration was interrupted, and a SEM_UNDO adjustment is unknown",
+			"op", "sysv", "set", a.Set, "pid", d.get(fieldOwner))
+		layouts()[semaphores].control(int32(a.Set), unix.IPC_RMID, nil) // fails only if it has been removed
+	case d.become(ipcOwner()) == nil:
+		_, _ = sys.Semop(d.semop).Clear(a) // fails only if the deputy was killed
 	}
 	d.set(fieldDaemon, 0)
 }

@@ -91,7 +91,7 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 		if err := p.take(ctx, j.wait); err != nil {
 			return nil, err
 		}
-		p.deputy.abandonTransfer() // the process is running again
+		u.dropTransfer(p.deputy) // the process is running again
 		turn, yield := context.WithCancelCause(ctx)
 		if j.wait {
 			p.yield.Store(&yield)

@@ -29,7 +29,7 @@ func semopOf(p *inject.Process) sys.Semop {
 
 // LeaveUndo is the last before a process leaves this node; if it stays after all, ResumeUndo follows.
 func LeaveUndo(p *inject.Process) error {
-	if err := (undoTransfer{p.PID, semopOf(p)}).leave(); err != nil {
+	if err := (undoTransfer{pid: p.PID, do: semopOf(p), witnessed: true}).leave(); err != nil {
 		return fmt.Errorf("transfer its SEM_UNDO adjustments: %w", err)
 	}
 	return nil
@@ -56,7 +56,7 @@ func ResumeUndo(p *inject.Process) error {
 	if len(sys.OperatedSets()) == 0 {
 		return nil
 	}
-	return undoTransfer{p.PID, semopOf(p)}.resume()
+	return undoTransfer{pid: p.PID, do: semopOf(p), witnessed: true}.resume()
 }
 
 // InheritUndo returns the ResumeUndo of a command that is about to start under the PID of its caller, or nil if the
@@ -65,7 +65,7 @@ func InheritUndo(pid int) func(sys.Semop) error {
 	if !knownToIOD(pid) {
 		return nil
 	}
-	return func(do sys.Semop) error { return undoTransfer{pid, do}.resume() }
+	return func(do sys.Semop) error { return undoTransfer{pid: pid, do: do}.resume() }
 }
 
 // CheckUndo fails if a process may have operated on a semaphore that it may no longer alter, as after setuid(2).

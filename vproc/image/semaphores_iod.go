@@ -21,8 +21,9 @@ const undoTime = 2 * time.Minute
 
 // undoTransfer moves SEM_UNDO adjustments between iod and a process that is not running.
 type undoTransfer struct {
-	pid int
-	do  sys.Semop
+	pid       int
+	do        sys.Semop
+	witnessed bool // do reports a success even if the process is killed in the call
 }
 
 // knownToIOD reports whether iod may have adjustments for a process.
@@ -45,25 +46,33 @@ func (t undoTransfer) ask(method string, params api.UndoTransfer, reply any) err
 	return askUndo(method, params, reply)
 }
 
-// end reports what the process has, and whether SETVAL has cleared the adjustment.
-func (t undoTransfer) end(own sys.Adjustment, reset bool) error {
-	defer t.do.Touch(own) // for CheckUndo
-	return t.ask(api.MethodEndUndo, api.UndoTransfer{Own: own, Reset: reset}, nil)
+// end reports the outcome of a transfer.
+func (t undoTransfer) end(outcome api.UndoTransfer) error {
+	defer t.do.Touch(outcome.Own) // for CheckUndo
+	return t.ask(api.MethodEndUndo, outcome, nil)
 }
 
-// settle ends a transfer that has failed, or that the previous rexecd has begun.
+// settle ends a transfer that the previous rexecd has begun. It leaves the adjustment with iod.
 func (t undoTransfer) settle() error {
 	if !knownToIOD(t.pid) {
 		return nil
 	}
-	var kept []sys.Adjustment
-	if err := t.ask(api.MethodPendingUndo, api.UndoTransfer{}, &kept); errno.Is(err, errno.NotFound) {
+	var pending api.PendingUndo
+	if err := t.ask(api.MethodPendingUndo, api.UndoTransfer{}, &pending); errno.Is(err, errno.NotFound) {
 		return nil
-	} else if len(kept) == 0 {
+	} else if !pending.Begun {
 		return err
+	} else if pending.Changing {
+		return t.discard(pending.Kept)
 	}
-	own, err := t.do.Get(kept[0])
-	return errors.Join(err, t.end(own, err != nil)) // the exit of a killed process may apply it
+	return t.give(pending.Kept)
+}
+
+// discard ends a transfer by clearing the process's adjustment on a semaphore.
+func (t undoTransfer) discard(a sys.Adjustment) error {
+	_, err := t.do.Clear(a)
+	a.By = 0
+	return errors.Join(err, t.end(api.UndoTransfer{Own: a, Unknown: err != nil || t.do.Denied(a.Set)}))
 }
 
 // leave gives all adjustments to iod.
@@ -84,13 +93,35 @@ func (t undoTransfer) leave() error {
 	return err
 }
 
+// give moves an adjustment to iod. If the transfer has already begun, own only names the semaphore.
 func (t undoTransfer) give(own sys.Adjustment) error {
-	if err := t.ask(api.MethodBeginUndo, api.UndoTransfer{Own: own, Leaving: true}, nil); err != nil {
-		return cmp.Or(err, t.settle())
+	err := t.ask(api.MethodBeginUndo, api.UndoTransfer{Own: own, Copy: true}, nil)
+	if err == nil {
+		own, err = t.do.Get(own)
 	}
-	taken, err := t.do.Clear(own)
-	own.By -= taken
-	return errors.Join(err, t.end(own, err == nil && taken == 0))
+	if err != nil || own.By == 0 {
+		return cmp.Or(err, t.end(api.UndoTransfer{Own: own, Unknown: err != nil, Reset: err == nil}))
+	}
+	return t.change(own, 0)
+}
+
+// change sets the process's adjustment while iod has the valid copy, and ends the transfer.
+func (t undoTransfer) change(own sys.Adjustment, to int) error {
+	if err := t.ask(api.MethodBeginUndo, api.UndoTransfer{Own: own}, nil); err != nil {
+		return cmp.Or(err, t.end(api.UndoTransfer{Own: own}))
+	}
+	if _, err := t.do.Give([]sys.Adjustment{{Set: own.Set, Number: own.Number, By: to - own.By}}); err != nil {
+		if !t.witnessed {
+			return errors.Join(err, t.discard(own))
+		}
+		return errors.Join(err, t.end(api.UndoTransfer{Own: own}))
+	}
+	var pending api.PendingUndo
+	if err := t.ask(api.MethodPendingUndo, api.UndoTransfer{}, &pending); err != nil || pending.Kept.By == 0 {
+		return errors.Join(err, t.discard(own)) // SETVAL may have come before the change
+	}
+	own.By = to
+	return t.end(api.UndoTransfer{Own: own})
 }
 
 // resume gives the process all adjustments that it can take.
@@ -114,24 +145,17 @@ func (t undoTransfer) resume() error {
 	return err
 }
 
+// take moves an adjustment to the process. If that has one too, iod first gets their sum.
 func (t undoTransfer) take(a sys.Adjustment) error {
 	own, err := t.do.Get(a)
-	if err != nil {
+	if err == nil && own.By != 0 {
+		err = t.give(own)
+		a.By, own.By = a.By+own.By, 0
+	}
+	if err != nil || a.By == 0 || t.do.Denied(a.Set) {
 		return err
 	}
-	if err := t.ask(api.MethodBeginUndo, api.UndoTransfer{Own: own}, nil); err != nil {
-		return cmp.Or(err, t.settle())
-	}
-	if _, err := t.do.Give([]sys.Adjustment{a}); err == nil { // else it was killed, or may not alter the set
-		own.By += a.By
-	}
-	var kept []sys.Adjustment
-	err = t.ask(api.MethodPendingUndo, api.UndoTransfer{}, &kept)
-	reset := len(kept) > 0 && kept[0].By == 0
-	if reset {
-		_, err = t.do.Clear(a)
-	}
-	return errors.Join(err, t.end(own, reset))
+	return t.change(own, a.By)
 }
 
 // giveToOldIOD gives adjustments to the iod of release e6d5524d. With an error it returns those that remain.
