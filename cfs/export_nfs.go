@@ -65,7 +65,7 @@ func (ex *nfsExporter) run(ctx context.Context) error {
 	}
 	defer func() { _ = table.Close() }()
 	var accounts accounts
-	var exported []string // mount points of the exported disks
+	var exports mounts.NFSExports
 	tick := time.NewTicker(exportInterval)
 	defer tick.Stop()
 	for {
@@ -74,16 +74,15 @@ func (ex *nfsExporter) run(ctx context.Context) error {
 		if err == nil {
 			err = accounts.update()
 		}
+		var disksErr error // does not keep the root and the other disks from being published
 		if err == nil {
-			exported, err = ex.exportDisks(ctx, s, table, exported)
-		}
-		if err == nil {
+			disksErr = ex.exportDisks(ctx, s, table, &exports)
 			err = ex.publisher.publish(ctx, catalog.Location{Node: ex.cluster.Self(), Tunnel: ex.tunnel,
-				Services: ex.services, Hosts: ex.network.OwnAddrs(ex.tunnel), Path: "/", Disks: exported})
+				Services: ex.services, Hosts: ex.network.OwnAddrs(ex.tunnel), Path: "/", Disks: s.Served()})
 		}
 		if err == nil {
 			ex.entered()
-			err = cmp.Or(mounts.CheckWritable("/"), mounts.LinkOwnDir(mounts.NodesDir, ex.cluster.Self()))
+			err = cmp.Or(mounts.CheckWritable("/"), mounts.LinkOwnDir(mounts.NodesDir, ex.cluster.Self()), disksErr)
 		}
 		ex.status.set("exports its root to diskless machines by NFS", err, "ssi retries automatically")
 		select {
@@ -95,20 +94,17 @@ func (ex *nfsExporter) run(ctx context.Context) error {
 	}
 }
 
-// exportDisks exports the currently mounted disks, if they differ from exported, and returns the new list.
+// exportDisks exports the currently mounted disks.
 func (ex *nfsExporter) exportDisks(ctx context.Context, s *nfsd.Server, table mounts.Table,
-	exported []string) ([]string, error) {
+	exports *mounts.NFSExports) error {
 	lines, _ := ex.fstab.Lines(ctx) // the enforcer reports errors
 	local := mounts.LocalDirs(lines)
 	all, err := table.Mounts()
-	now := slices.DeleteFunc(mounts.DiskDirs(all), func(dir string) bool { return slices.Contains(local, dir) })
-	if err != nil || slices.Equal(now, exported) {
-		return exported, err
+	if err != nil {
+		return err
 	}
-	if err := s.Export(now); err != nil { // retried when the disks change
-		ex.log.Warn("cannot export all disks of this node", "op", "root", "err", err)
-	}
-	return now, nil
+	return exports.Update(s.Export,
+		slices.DeleteFunc(mounts.DiskDirs(all), func(dir string) bool { return slices.Contains(local, dir) }))
 }
 
 // start starts the kernel's NFS server, or adopts the one that an earlier daemon started.

@@ -35,6 +35,20 @@ func NFSOptions(version string, server netip.Addr) string {
 	return fmt.Sprintf("vers=%s,sec=sys,hard,actimeo=%d,addr=%s", version, NFSCacheSeconds, server)
 }
 
+// NFSExports remembers the last attempt to export a node's disks.
+type NFSExports struct {
+	dirs []string
+	last failure
+}
+
+// Update calls export if dirs has changed, or retryDelay after a failure. It returns the error of the last call.
+func (x *NFSExports) Update(export func(dirs []string) error, dirs []string) error {
+	if !slices.Equal(dirs, x.dirs) || x.last.err != nil && time.Since(x.last.at) >= retryDelay {
+		x.dirs, x.last = dirs, failure{export(dirs), time.Now()}
+	}
+	return x.last.err
+}
+
 // NFSDisks exports the disks of a node that uses another machine's root, if that root is not on CFS.
 type NFSDisks struct {
 	Cluster *cluster.Cluster
@@ -45,9 +59,9 @@ type NFSDisks struct {
 	StateDir string
 	Memory   bool // the machine's own root is in memory
 
-	server   *nfsd.Server
-	exported []string
-	addr     netip.Addr // where other nodes reach the server
+	server  *nfsd.Server
+	exports NFSExports
+	addr    netip.Addr // where other nodes reach the server
 }
 
 // source returns the mount source of the disk at dir.
@@ -74,16 +88,19 @@ func (d *NFSDisks) serve(ctx context.Context, mounted []proc.Mount, root catalog
 	if d.server == nil && len(now) == 0 {
 		return nil, nil
 	}
-	if err := d.export(ctx, root, now); err != nil {
-		return nil, fmt.Errorf("cannot export the disks of this node: %w", err)
+	if err = d.export(ctx, root, now); err != nil {
+		err = fmt.Errorf("cannot export the disks of this node: %w", err)
+	}
+	if d.server == nil {
+		return nil, err
 	}
 	var all []api.MountInfo
-	for _, dir := range d.exported {
+	for _, dir := range d.server.Served() { // even after an error, or all nodes would unmount the other disks
 		options := strings.Split(NFSOptions("4.2", d.addr), ",")
 		all = append(all,
 			api.MountInfo{Dir: dir, Kind: "nfs4", Source: d.source(dir), Options: options, Node: d.Cluster.Self()})
 	}
-	return all, nil
+	return all, err
 }
 
 func (d *NFSDisks) export(ctx context.Context, root catalog.Location, now []string) (err error) {
@@ -102,15 +119,10 @@ func (d *NFSDisks) export(ctx context.Context, root catalog.Location, now []stri
 			return err
 		}
 	}
-	if err := d.server.Admit(d.Network.NFSClients(d.Cluster.Members().Load(), root.Tunnel)); err != nil ||
-		slices.Equal(now, d.exported) {
+	if err := d.server.Admit(d.Network.NFSClients(d.Cluster.Members().Load(), root.Tunnel)); err != nil {
 		return err
 	}
-	if err := d.server.Export(now); err != nil {
-		return err
-	}
-	d.exported = now
-	return nil
+	return d.exports.Update(d.server.Export, now)
 }
 
 // stop stops the server. Clients block until it is back.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -24,6 +25,8 @@ type export struct {
 	path string   // where it is mounted, from the root
 	top  *os.File // its own root
 	fsid uint32
+
+	denied bool // the kernel cannot serve it
 }
 
 // name is a path for the kernel, which does not follow a link at the end.
@@ -71,9 +74,11 @@ func (s *Server) Export(below []string) error {
 	s.tree = t
 	defer before.close()
 	var wrong error
-	for _, e := range t.exports[1:] {
+	for i, e := range t.exports[1:] {
 		if err := s.tell(e, forever); err != nil {
-			wrong = errors.Join(wrong, fmt.Errorf("%s cannot be served: %w", e.path, err), s.deny(e))
+			e.denied = true
+			t.exports[1+i] = e
+			wrong = errors.Join(wrong, fmt.Errorf("%s cannot be served: %w", e.path, err), s.tell(e, forever))
 		}
 	}
 	for _, e := range before.exports {
@@ -85,9 +90,16 @@ func (s *Server) Export(below []string) error {
 	return errors.Join(wrong, t.announce(before))
 }
 
-// deny has clients see the directory on which a file system is mounted, not that, and the kernel ask nobody.
-func (s *Server) deny(e export) error {
-	return order(filepath.Join(caches, "nfsd.export", "channel"), fmt.Sprintf("%s %s %s", domain, e.name(), forever))
+// Served returns the sorted directories from Export that clients can reach.
+func (s *Server) Served() (dirs []string) {
+	for _, e := range s.tree.exports {
+		if e.path != "/" && !slices.ContainsFunc(s.tree.exports, func(o export) bool {
+			return o.denied && strings.HasPrefix(e.path+"/", o.path+"/")
+		}) {
+			dirs = append(dirs, e.path)
+		}
+	}
+	return dirs
 }
 
 // announce has clients look again where a file system came or went: they believe what they know of a directory until
@@ -155,7 +167,7 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 		if err != nil {
 			return err
 		}
-		t.exports = append(t.exports, export{path, top, fsid(path)})
+		t.exports = append(t.exports, export{path: path, top: top, fsid: fsid(path)})
 	}
 	return detachOthers(proc)
 }
@@ -205,6 +217,9 @@ func fsid(path string) uint32 {
 // tell tells the kernel of a file system, until a time in seconds since 1970.
 func (s *Server) tell(e export, until string) error {
 	path := e.name()
+	if e.denied { // clients see the directory beneath it, and the kernel asks nobody
+		return order(filepath.Join(caches, "nfsd.export", "channel"), fmt.Sprintf("%s %s %s", domain, path, until))
+	}
 	err := order(filepath.Join(caches, "nfsd.export", "channel"),
 		fmt.Sprintf("%s %s %s %d %s %s %d", domain, path, until, s.flags, nobody, nobody, e.fsid))
 	if err != nil || until != forever { // another one may have its number by now

@@ -100,6 +100,15 @@ func TestServe(t *testing.T) {
 		t.Error(err)
 	}
 
+	// ramfs has no file handles.
+	testkit.Must(t, errors.Join(os.Mkdir(root+"/ram", 0o755), unix.Mount("ramfs", root+"/ram", "ramfs", 0, "")))
+	for _, bad := range []string{"/ram", "/missing"} {
+		if err := s.Export([]string{"/below", bad}); err == nil || !slices.Equal(s.Served(), []string{"/below"}) {
+			t.Errorf("export with %s: %v; served: %v", bad, err, s.Served())
+		}
+	}
+	testkit.Must(t, s.Export(nil))
+
 	// A user is in more groups than a request names.
 	var many []uint32
 	for g := range uint32(40) {
