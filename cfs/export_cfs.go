@@ -128,8 +128,11 @@ func (ex *cfsExporter) enter(ctx context.Context) error {
 		}
 	}
 	lines, _ := ex.fstab.Lines(ctx) // the enforcer reports errors
+	var failed []string             // the enforcer retries these and the disks below them, and reports errors
 	for _, disk := range ex.mounter.Servable(mounted, mounts.LocalDirs(lines)) {
-		_ = ex.mounter.ReplaceDisk(ctx, disk) // the enforcer retries and reports errors
+		if !slices.ContainsFunc(failed, mounts.AtOrAbove(disk.Dir)) && ex.mounter.ReplaceDisk(ctx, disk) != nil {
+			failed = append(failed, disk.Dir)
+		}
 	}
 	if err := ex.users.Do(ctx, func() error {
 		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)

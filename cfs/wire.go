@@ -59,7 +59,7 @@ func (r *Root) wire() {
 	r.fstab = &mounts.Fstab{Cluster: r.Cluster, Users: r.users}
 	r.modules = &mounts.Modules{Users: r.users, Memory: r.Memory, Container: r.Container, Load: r.Load}
 	r.lockManager = &mounts.LockManager{Users: r.users, Modules: r.modules, Memory: r.Memory}
-	guards := &mounts.Guards{Daemon: r.Role, Users: r.users, Log: r.Log, Load: r.Load}
+	guards := &mounts.Guards{Daemon: r.Role, Users: r.users, Log: r.Log, Load: r.modules.LoadAny}
 	r.mounter = &mounts.Mounter{
 		Cluster: r.Cluster, Daemon: r.Role, Supervisor: r.supervisor, Users: r.users, StateDir: r.StateDir,
 		Guards: guards, Unreserve: r.storage.Unreserve,

@@ -154,6 +154,16 @@ func (c *Control) Released(ctx context.Context, m Mount) bool {
 	return unix.Access(m.DiskPath(), unix.F_OK) != nil && c.Follow(ctx, m.Name()+diskSuffix) == nil
 }
 
+// AwaitServerEnd waits until the server of a file system that has left the plan has ended.
+func (c *Control) AwaitServerEnd(ctx context.Context, m Mount) error {
+	for range retry.Until(ctx, firstPoll, lastPoll) {
+		if err := c.Follow(ctx, m.Name()+diskSuffix); err == nil || errno.Is(err, errno.NotFound) {
+			return nil // an earlier version cannot tell
+		}
+	}
+	return context.Cause(ctx)
+}
+
 // Edit changes a file system of the plan. It fails if there is none of the name.
 func (c *Control) Edit(name string, edit func(*Mount)) error {
 	found := false

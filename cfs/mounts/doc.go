@@ -4,7 +4,7 @@
 //   - MountLocalPaths overlays the root with node-local paths. MakeLocal adds such a path.
 //   - Enforcer repeats each node's mounts and unmounts on all nodes, and mounts this node's Fstab lines.
 //   - Mounter mounts CFS file systems and hands local disks to the cfs daemon. With other kinds of root, NFSDisks
-//     exports the disks instead.
+//     exports the disks instead. A subprocess moves the submounts of a disk behind a gate (uncoverTree).
 //   - Unmounter and Guards make umount(2) wait until the writes of all nodes are on the disk.
 //   - Modules and LockManager load the kernel modules that mounts need.
 //

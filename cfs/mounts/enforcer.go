@@ -24,6 +24,7 @@ import (
 	"ssi/internal/fstab"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 )
 
 const (
@@ -92,7 +93,9 @@ func (e *Enforcer) Run(ctx context.Context) {
 			e.Log.Warn("cannot stop the NFS server for this node's disks", "op", "mounts", "err", err)
 		}
 	}()
-	e.loadFstab(ctx)
+	if e.loadFstab(ctx); ctx.Err() != nil {
+		return
+	}
 	if err := e.Users.Do(ctx, makeLocksFile); err != nil && ctx.Err() == nil {
 		e.Log.Warn("cannot create the lock file; `ssi lock` may not work", "op", "locks", "err", err)
 	}
@@ -170,6 +173,7 @@ func (e *Enforcer) reconcile(ctx context.Context) error {
 	}
 	plain := slices.DeleteFunc(slices.Clone(all), func(m api.MountInfo) bool { return m.Kind == api.KindCFS })
 	p := compare(here, plain, e.inSync)
+	p.withdraw = slices.DeleteFunc(p.withdraw, func(m api.MountInfo) bool { return gated(mounted, m.Dir) })
 	e.remember(here, plain, &p, leaving)
 	maps.DeleteFunc(e.failed, func(dir string, _ failure) bool {
 		return !catalog.HasDir(p.mount, dir) && !catalog.HasDir(p.unmount, dir) &&
@@ -234,7 +238,7 @@ type attempt struct {
 func (e *Enforcer) try(m api.MountInfo, inSync bool, change func() error) {
 	if _, begun := e.attempts[m.Dir]; !begun {
 		delay := retryDelay
-		if errors.Is(e.failed[m.Dir].err, errInUse) { // often only by the script that mounted the disk
+		if errors.Is(e.failed[m.Dir].err, errStaysLocal) { // often only until the script that mounted the disk ends
 			delay = pollInterval / 2
 		}
 		if time.Since(e.failed[m.Dir].at) < delay {
@@ -324,9 +328,17 @@ func (e *Enforcer) Hurry() {
 	}
 }
 
-// loadFstab determines the fstab lines that this node must mount at startup.
+// loadFstab determines the fstab lines that this node must mount at startup. It waits until the file can be read,
+// because its lines also say which mounts stay local.
 func (e *Enforcer) loadFstab(ctx context.Context) {
-	lines, err := e.Fstab.Lines(ctx)
+	var lines []fstab.Mount
+	var err error
+	for range retry.Until(ctx, fastPollInterval, pollInterval) {
+		if lines, err = e.Fstab.Lines(ctx); !errors.Is(err, errNoFstab) {
+			break
+		}
+		e.setStatus(err, nil)
+	}
 	if err != nil {
 		e.Log.Warn("cannot read all lines of /etc/fstab", "op", "mounts", "err", err)
 	}

@@ -36,7 +36,7 @@ func (l *diskPass) change(dir string, f func() error) {
 	l.try(api.MountInfo{Dir: dir, Source: "its server"}, false, f)
 }
 
-// attempting reports whether an attempt is in progress at or above dir. It may yet restore a direct mount.
+// attempting reports whether an attempt is in progress at or above dir. Its mounts may be incomplete.
 func (l *diskPass) attempting(dir string) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Keys(l.attempts)), AtOrAbove(dir))
 }
@@ -44,6 +44,12 @@ func (l *diskPass) attempting(dir string) bool {
 // reconcileLocal serves this node's disks, and stops serving those that were unmounted here.
 func (l *diskPass) reconcileLocal(ctx context.Context) {
 	self := l.Cluster.Self()
+	for _, m := range l.mounted {
+		if isGate(m) && !l.attempting(m.Dir) {
+			l.err = errors.Join(l.err, fmt.Errorf("%s: sharing this disk was interrupted; if that persists, "+
+				"unmount everything at and below the directory and mount it again", m.Dir))
+		}
+	}
 	for _, disk := range l.Mounter.Servable(l.mounted, l.local) {
 		if i := slices.IndexFunc(l.all, func(m api.MountInfo) bool {
 			return m.Dir == disk.Dir && (m.Node != self || l.awaitsMount(m))
@@ -67,7 +73,7 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
 			}
-			covered := Top(l.mounted, m.Dir).Dev == m.Dev // by the direct mount
+			covered := Top(l.mounted, m.Dir).Dev == m.Dev || gated(l.mounted, m.Dir)
 			if !catalog.HasDir(l.all, m.Dir) && !covered && !l.attempting(m.Dir) {
 				l.share = append(l.share, catalog.FromPlan(m))
 			}
@@ -157,6 +163,7 @@ func (l *diskPass) reconcileRemote(ctx context.Context) {
 		m.Due = m.Node == self
 		old, known := cfsd.Plan{Mounts: l.planned}.Mount(m.Name())
 		if info.Kind != api.KindCFS || m.Due && !l.awaitsMount(info) || Top(l.mounted, m.Dir).Dir != "" ||
+			gated(l.mounted, m.Dir) ||
 			slices.ContainsFunc(l.changing, AtOrAbove(m.Dir)) || known && !catalog.SameDisk(old)(info) {
 			continue
 		}

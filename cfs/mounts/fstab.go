@@ -52,6 +52,8 @@ func linesOf(text string, n id.Node) ([]fstab.Mount, error) {
 	}), errors.Join(errs...)
 }
 
+var errNoFstab = errors.New("cannot read /etc/fstab")
+
 // Lines returns the lines that this node mounts, including external [[storage]] tables.
 func (ft *Fstab) Lines(ctx context.Context) (lines []fstab.Mount, err error) {
 	var text []byte
@@ -60,7 +62,7 @@ func (ft *Fstab) Lines(ctx context.Context) (lines []fstab.Mount, err error) {
 		return err
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return nil, fmt.Errorf("%w: %w", errNoFstab, err)
 	}
 	lines, err = linesOf(string(text), ft.Cluster.Self())
 	root, _ := catalog.ReadRoot(ft.Cluster.Registry().Stale()) // the enforcer reports errors

@@ -16,7 +16,12 @@ import (
 	"ssi/internal/sys"
 )
 
-var errInUse = errors.New("cannot share the disk while local programs use it: they would miss writes from other nodes")
+var (
+	// errStaysLocal is wrapped by the errors that depend on how a disk is being used.
+	errStaysLocal = errors.New("cannot share the disk")
+	errInUse      = fmt.Errorf("%w while local programs use it: they would miss writes from other nodes",
+		errStaysLocal)
+)
 
 // inUse reports whether a process uses the mount at dir, which has no submounts. umount(2) with MNT_EXPIRE fails with
 // EBUSY in that case. It unmounts only on a second call with no access in between, which the stat prevents.
@@ -33,32 +38,15 @@ func guestsUse(dir string) bool {
 	})
 }
 
-// treeInUse reports whether a user process or a guest uses a directly mounted disk at or below dir. It searches
-// /proc, because umount(2) always finds a mount with submounts busy.
+// treeInUse reports whether /proc shows another process that uses the top mount at dir or one of its submounts. That
+// includes programs in the shared root that use the copies in their own namespaces, as services do, or a detached
+// mount of one of the disks.
 func treeInUse(mounted []proc.Mount, dir string) (bool, error) {
-	ids := diskIDs(mounted, dir)
-	for _, pid := range ctxnode.Dwellers() {
-		info, _ := proc.File(pid, "mountinfo") // empty if the process has exited
-		ids = append(ids, diskIDs(proc.Mounts(string(info)), dir)...)
+	has := func(list []proc.Mount, id string) bool {
+		return slices.ContainsFunc(list, func(m proc.Mount) bool { return m.ID == id })
 	}
-	pids, err := proc.Numbers("/proc")
-	return slices.ContainsFunc(pids, func(pid int) bool {
-		return usesMount(pid, func(id, _ string) bool { return slices.Contains(ids, id) })
-	}), err
-}
-
-// copiesInUse reports whether a program in the shared root uses a disk at or below dir through a mount that has been
-// detached, or through the copy in its own namespace, as services do.
-func copiesInUse(mounted []proc.Mount, dir string) (bool, error) {
-	if _, rooted := Rooted(); !rooted { // there are no such programs yet
-		return false, nil
-	}
-	var devices []string
-	for _, at := range DiskDirs(mounted) {
-		if AtOrAbove(at)(dir) {
-			devices = append(devices, Top(mounted, at).Dev)
-		}
-	}
+	tree := mountTree(mounted, dir)
+	_, rooted := Rooted()
 	own, ownErr := os.ReadFile("/proc/self/mountinfo")
 	pids, err := proc.Numbers("/proc")
 	return slices.ContainsFunc(pids, func(pid int) bool {
@@ -66,37 +54,19 @@ func copiesInUse(mounted []proc.Mount, dir string) (bool, error) {
 			info, _ := proc.File(pid, "mountinfo") // empty if the root of the process is detached
 			return proc.Mounts(string(info))
 		})
-		return usesMount(pid, func(id, device string) bool {
-			if !slices.Contains(devices, device) || len(table()) > 0 && Root(table()).Kind != api.KindCFS {
+		return pid != os.Getpid() && usesMount(pid, func(id, device string) bool {
+			i := slices.IndexFunc(tree, func(m proc.Mount) bool { return m.Dev == device })
+			switch {
+			case has(tree, id):
+				return true
+			case i < 0 || !rooted || len(table()) > 0 && Root(table()).Kind != api.KindCFS:
 				return false
+			case has(table(), id):
+				return has(mountTree(table(), dir), id)
 			}
-			attached := slices.ContainsFunc(append(proc.Mounts(string(own)), table()...),
-				func(m proc.Mount) bool { return m.ID == id })
-			return !attached || slices.Contains(diskIDs(table(), dir), id)
+			return len(DiskDirs(tree[i:i+1])) > 0 && !has(proc.Mounts(string(own)), id)
 		})
 	}), errors.Join(ownErr, err)
-}
-
-// checkNoneEntered returns errInUse if a program has entered the direct mounts at dir before they were detached. The
-// kernel does not check that for a mount with submounts. mounted is the table from before.
-func checkNoneEntered(mounted []proc.Mount, dir string) error {
-	return sys.OnThread(func() error { // a new thread has this node's own /proc
-		used, err := copiesInUse(mounted, dir)
-		if used {
-			return errInUse
-		}
-		return err
-	})
-}
-
-// diskIDs returns the mount IDs of the directly mounted disks at or below dir.
-func diskIDs(mounted []proc.Mount, dir string) (ids []string) {
-	for _, at := range DiskDirs(mounted) {
-		if AtOrAbove(at)(dir) {
-			ids = append(ids, Top(mounted, at).ID)
-		}
-	}
-	return ids
 }
 
 // usesMount reports whether a process has a directory, descriptor or mapping in a mount that matches.

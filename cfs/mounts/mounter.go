@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -15,6 +17,7 @@ import (
 	"ssi/cfs/internal/catalog"
 	"ssi/cfs/internal/supervise"
 	"ssi/cluster"
+	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
@@ -67,6 +70,9 @@ func (mt *Mounter) place(m cfsd.Mount, tree int, at string, options []string, fl
 	for _, o := range options {
 		attr.Attr_set |= catalog.Restrictions()[o]
 	}
+	if flags&moveBeneath != 0 {
+		attr.Propagation = unix.MS_SHARED // for uncoverTree
+	}
 	err := errors.Join(mt.Guards.hold(m, tree), unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr))
 	if err == nil {
 		err = unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
@@ -82,12 +88,16 @@ func (mt *Mounter) place(m cfsd.Mount, tree int, at string, options []string, fl
 func (mt *Mounter) Servable(mounted []proc.Mount, local []string) (all []proc.Mount) {
 	for _, dir := range slices.Sorted(slices.Values(DiskDirs(mounted))) {
 		m := Top(mounted, dir)
-		if slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) && m.Writable() &&
-			!slices.Contains(local, dir) && !slices.ContainsFunc(BareDirs(mt.StateDir), AtOrAbove(dir)) {
+		if canServe(m) && !slices.Contains(local, dir) && !gated(mounted, dir) &&
+			!slices.ContainsFunc(BareDirs(mt.StateDir), AtOrAbove(dir)) {
 			all = append(all, m)
 		}
 	}
 	return all
+}
+
+func canServe(m proc.Mount) bool {
+	return slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) && m.Writable()
 }
 
 // BareDirs returns the directories that ssi and the users of a node both use without CFS.
@@ -128,7 +138,7 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 		}
 		placed, err := mt.swap(ctx, m)
 		if !placed && !served {
-			err = errors.Join(err, mt.Remove(m))
+			err = errors.Join(err, mt.undo(ctx, m))
 		}
 		return err
 	})
@@ -145,19 +155,41 @@ func (mt *Mounter) checkUnused(ctx context.Context, m cfsd.Mount) ([]proc.Mount,
 	case disk.Dev != m.Dev:
 		return nil, errors.New("the disk is no longer mounted")
 	case len(Children(mounted, disk)) > 0:
-		used, err = treeInUse(mounted, m.Dir)
+		err = checkMovable(mounted, m.Dir, mt.Daemon.Plan())
 	case guestsUse(m.Dir):
 		used = true
 	default:
 		err = mt.Users.Do(ctx, func() error { used = inUse(m.Dir); return nil })
 	}
 	if !used && err == nil {
-		used, err = copiesInUse(mounted, m.Dir)
+		used, err = treeInUse(mounted, m.Dir)
 	}
 	if used {
 		return nil, errInUse
 	}
 	return mounted, err
+}
+
+// checkMovable returns an error if uncoverTree cannot move the submounts of the disk at dir.
+func checkMovable(mounted []proc.Mount, dir string, plan cfsd.Plan) error {
+	tree := mountTree(mounted, dir)
+	for _, m := range tree {
+		// The inner disk would lose its guard, and the outer disk would hide it on other nodes.
+		if inner, ok := plan.Mount(m.Source); ok && m.Kind == api.KindCFS && inner.Dir == m.Dir {
+			return fmt.Errorf("%w: it contains a shared disk; unmount %s on its server and mount it again",
+				errStaysLocal, m.Dir)
+		}
+		if m.Dir == dir || !m.Shared || len(Children(tree, m)) == 0 {
+			continue
+		}
+		for _, o := range mounted {
+			if o.Shared && o.Dev == m.Dev && !AtOrAbove(o.Dir)(dir) {
+				return fmt.Errorf("%w while unmounts in %s can propagate to %s; mount it after the disk is shared",
+					errStaysLocal, m.Dir, o.Dir)
+			}
+		}
+	}
+	return nil
 }
 
 // swap places a CFS mount beneath the direct mount of m's disk, and removes the direct mount. If only the removal
@@ -173,72 +205,48 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 		return false, err
 	}
 	disk := Top(mounted, m.Dir)
-	inner := Children(mounted, disk)
 	placed = HasCFS(mounted, m) // by an earlier attempt, or the disk was mounted again on top of CFS
 	err = mt.Users.Do(ctx, func() error {
-		submounts, err := CloneTrees(inner)
-		if err != nil {
-			return err
-		}
-		defer submounts.Close()
-		direct, err := CloneTrees([]string{m.Dir})
-		if err != nil {
-			return err
-		}
-		defer direct.Close()
-		existed := placed
-		if existed {
-			if err = uncover(ctx, m.Dir, inner); err == nil {
-				err = submounts.Attach("/")
+		if !placed {
+			if err := mt.place(m, tree, m.Dir, disk.Options, moveBeneath); err != nil {
+				return err
 			}
-		} else if err = mt.place(m, tree, m.Dir, disk.Options, moveBeneath); err == nil {
 			placed = true
-			// Attach the submounts first, so that no program finds their empty mount points.
-			err = errors.Join(submounts.attachAt(tree, m.Dir), uncover(ctx, m.Dir, inner))
 		}
-		if err != nil || len(inner) == 0 {
+		call := unmountCall{TID: unix.Gettid(), Path: []byte(m.Dir)}
+		if len(Children(mounted, disk)) > 0 {
+			call.Tree = disk.ID
+		}
+		if err := refreshRoot(m); err != nil {
 			return err
 		}
-		if err = checkNoneEntered(mounted, m.Dir); err == nil {
-			return nil
+		if err := call.run(ctx); err != nil {
+			return err
 		}
-		undoErr := restoreDirect(ctx, direct, inner, existed)
-		placed = existed || undoErr != nil
-		return errors.Join(err, undoErr)
+		return refreshRoot(m)
 	})
+	if errors.Is(err, unix.EBUSY) {
+		err = errInUse
+	}
 	return placed, err
 }
 
-// restoreDirect makes a clone of the direct mounts visible again. Unless keepCFS is set, it removes the CFS mount.
-func restoreDirect(ctx context.Context, direct Trees, inner []string, keepCFS bool) error {
-	dir := direct.dirs[0]
-	if keepCFS {
-		if err := errors.Join(unix.Chdir(dir), direct.Attach("/")); err != nil {
+// refreshRoot updates the attributes of the root directory, which a client caches from its start, after a change
+// through the direct mount. It sets the atime, because the server's reply to a change has all attributes.
+func refreshRoot(m cfsd.Mount) error {
+	return sys.OnThread(func() error { // a new thread is in the cfs daemon's mount namespace
+		var cached, stored unix.Stat_t
+		err := errors.Join(unix.Stat(m.Path(), &cached), unix.Stat(m.Disk, &stored))
+		if err != nil || cached.Ctim == stored.Ctim && cached.Mode == stored.Mode && cached.Uid == stored.Uid &&
+			cached.Gid == stored.Gid && cached.Nlink == stored.Nlink {
 			return err
 		}
-		var err error
-		for _, at := range inner { // now hidden; the next attempt attaches them again
-			err = errors.Join(err, unix.Unmount(at[len(dir)+1:], unix.MNT_DETACH))
+		root, err := os.Open(m.Path())
+		if err != nil {
+			return err
 		}
-		return err
-	}
-	err := unix.MoveMount(direct.fds[0], "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveBeneath)
-	if err != nil {
-		return fmt.Errorf("restore the direct mount: %w", err)
-	}
-	return uncover(ctx, dir, inner)
-}
-
-// uncover removes the top mount at dir. If it has no submounts, the kernel checks atomically that it is unused.
-func uncover(ctx context.Context, dir string, submounts []string) error {
-	if len(submounts) > 0 {
-		return unmountAs(ctx, unix.Gettid(), dir, unix.MNT_DETACH)
-	}
-	err := unmountAs(ctx, unix.Gettid(), dir, 0)
-	if errors.Is(err, unix.EBUSY) {
-		return errInUse
-	}
-	return err
+		return errors.Join(os.Chtimes(m.Path(), time.Unix(stored.Atim.Unix()), time.Time{}), root.Sync(), root.Close())
+	})
 }
 
 // attachDisk makes a disk in the calling thread's mount namespace visible to the cfs daemon.
@@ -258,12 +266,33 @@ func attachDisk(m cfsd.Mount) error {
 	})
 }
 
-// Remove makes the cfs daemon stop a file system. The caller must be in that daemon's mount namespace.
-func (mt *Mounter) Remove(m cfsd.Mount) error {
+// undo takes a disk back from the cfs daemon after a failed attempt to share it. Call it within Guards.change.
+//
+// The guard flushes through the daemon's mount, so that mount must outlast the server and any pending flush.
+func (mt *Mounter) undo(ctx context.Context, m cfsd.Mount) error {
+	if err := mt.unplan(m); err != nil {
+		return err
+	}
+	if err := mt.Daemon.AwaitServerEnd(ctx, m); err != nil {
+		return err
+	}
+	if err := mt.Guards.holdDirect(ctx, m); err != nil {
+		return err
+	}
+	return mt.Remove(m)
+}
+
+func (mt *Mounter) unplan(m cfsd.Mount) error {
+	defer mt.Supervisor.Wake()
 	_, err := mt.Daemon.Change(func(p *cfsd.Plan) {
 		p.Mounts = slices.DeleteFunc(p.Mounts, func(o cfsd.Mount) bool { return o.Name() == m.Name() })
 	})
-	if mt.Supervisor.Wake(); err != nil || m.Disk == "" {
+	return err
+}
+
+// Remove makes the cfs daemon stop a file system. The caller must be in that daemon's mount namespace.
+func (mt *Mounter) Remove(m cfsd.Mount) error {
+	if err := mt.unplan(m); err != nil || m.Disk == "" {
 		return err
 	}
 	cfsd.Detach(m.Disk) // the server keeps its own reference until it stops

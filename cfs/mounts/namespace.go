@@ -12,12 +12,26 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 )
 
 // Namespace is the mount namespace of user processes.
 type Namespace struct {
 	// Do calls f on a thread in the namespace. It waits until the namespace exists.
 	Do func(ctx context.Context, f func() error) error
+}
+
+// namespaceOf returns the Namespace of an open /proc/PID/ns/mnt.
+func namespaceOf(file *os.File) *Namespace {
+	return &Namespace{Do: func(_ context.Context, f func() error) error {
+		return sys.OnThread(func() error {
+			err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(file.Fd()), unix.CLONE_NEWNS))
+			if err != nil {
+				return err
+			}
+			return f()
+		})
+	}}
 }
 
 // OpenProc opens /proc/thread-self/name for a thread in the namespace.

@@ -48,6 +48,28 @@ func Children(mounted []proc.Mount, of proc.Mount) (dirs []string) {
 	return dirs
 }
 
+// descendants returns all mounts inside a mount, in an order in which each can be unmounted by its path.
+func descendants(mounted []proc.Mount, of proc.Mount) (all []proc.Mount) {
+	var children []proc.Mount
+	for _, m := range mounted {
+		if m.Parent == of.ID && m.ID != of.ID {
+			children = append(children, m)
+		}
+	}
+	slices.SortFunc(children, func(a, b proc.Mount) int { return strings.Compare(a.Dir, b.Dir) }) // hidden ones last
+	for _, m := range children {
+		all = append(append(all, descendants(mounted, m)...), m)
+	}
+	return all
+}
+
+// mountTree returns the descendants of the top mount at dir, and then that mount. It ignores gates.
+func mountTree(mounted []proc.Mount, dir string) []proc.Mount {
+	mounted = slices.DeleteFunc(slices.Clone(mounted), isGate)
+	top := Top(mounted, dir)
+	return append(descendants(mounted, top), top)
+}
+
 // AtOrAbove returns a predicate that matches path and its ancestors.
 func AtOrAbove(path string) func(string) bool {
 	return func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }

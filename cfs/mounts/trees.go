@@ -23,7 +23,8 @@ func CloneTrees(dirs []string) (t Trees, err error) {
 		}
 	}()
 	for _, dir := range dirs {
-		fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+		fd, err := unix.OpenTree(unix.AT_FDCWD, dir,
+			unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE|unix.AT_NO_AUTOMOUNT)
 		if err != nil {
 			return t, fmt.Errorf("preserve the mount at %s: %w", dir, err)
 		}
@@ -38,18 +39,9 @@ func CloneTrees(dirs []string) (t Trees, err error) {
 }
 
 // Attach mounts the trees at their original paths below root.
-func (t Trees) Attach(root string) error {
-	return t.attach(unix.AT_FDCWD, func(dir string) string { return filepath.Join(root, dir) })
-}
-
-// attachAt mounts the trees, which came from below the path top, at the same places in the mount that is open as fd.
-func (t Trees) attachAt(fd int, top string) error {
-	return t.attach(fd, func(dir string) string { return "." + dir[len(top):] })
-}
-
-func (t Trees) attach(fd int, target func(dir string) string) (failed error) {
+func (t Trees) Attach(root string) (failed error) {
 	for i, dir := range t.dirs {
-		err := unix.MoveMount(t.fds[i], "", fd, target(dir), unix.MOVE_MOUNT_F_EMPTY_PATH)
+		err := unix.MoveMount(t.fds[i], "", unix.AT_FDCWD, filepath.Join(root, dir), unix.MOVE_MOUNT_F_EMPTY_PATH)
 		if err != nil {
 			failed = errors.Join(failed, fmt.Errorf("preserve the mount at %s: %w", dir, err))
 		}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/catalog"
 	"ssi/cfs/internal/supervise"
 	"ssi/cluster"
 	"ssi/cluster/ics"
@@ -26,6 +27,9 @@ import (
 // methodBusy announces an unmount to a node. The request is the name of the file system, and the reply says whether
 // processes on that node use it.
 const methodBusy = "cfs.Busy"
+
+// noWait has the flags of umount2(2) with which the caller does not wait for a disk's release.
+const noWait = unix.MNT_DETACH | unix.MNT_FORCE
 
 // Unmounter handles intercepted umount2(2) calls for disks that are shared by CFS.
 type Unmounter struct {
@@ -45,13 +49,15 @@ func (u *Unmounter) Register() { u.Cluster.Transport().Handle(methodBusy, ics.Un
 // Unmount handles umount2(2) by the privileged thread tid. It flushes a disk shared by CFS. If the call removes
 // the last mount of a disk that this node serves, Unmount also executes it, and waits until the disk is released.
 func (u *Unmounter) Unmount(ctx context.Context, tid int, path string, flags int) (done bool, err error) {
-	const noWait = unix.MNT_DETACH | unix.MNT_FORCE
 	plan := u.Daemon.Plan()
-	if flags&^(noWait|unix.UMOUNT_NOFOLLOW) != 0 ||
-		!slices.ContainsFunc(plan.Mounts, func(m cfsd.Mount) bool { return m.Dir != "/" }) {
+	if flags&^(noWait|unix.UMOUNT_NOFOLLOW) != 0 || len(plan.Mounts) == 0 {
 		return false, nil
 	}
 	target := mountNamed(tid, path, flags)
+	call := unmountCall{TID: tid, Path: []byte(path), Flags: flags}
+	if canServe(target) {
+		return u.unmountDirect(ctx, call, target)
+	}
 	m, known := plan.Mount(target.Source)
 	if target.Kind != api.KindCFS || !known || m.Dir == "/" || flags&noWait != 0 && !u.connected(ctx, m) {
 		return false, nil
@@ -70,8 +76,47 @@ func (u *Unmounter) Unmount(ctx context.Context, tid int, path string, flags int
 	if err := u.checkIdle(ctx, m); err != nil {
 		return false, err
 	}
-	if err := u.Guards.withoutHold(ctx, m, func() error { return unmountAs(ctx, tid, path, flags) }); err != nil {
+	if err := u.Guards.withoutHold(ctx, m, func() error { return call.run(ctx) }); err != nil {
 		return false, err
+	}
+	return true, u.awaitRelease(ctx, m)
+}
+
+// unmountDirect is Unmount for a disk that is not shared. An attempt to share it gives the cfs daemon a mount of its
+// own, after which the kernel neither flushes nor releases the disk.
+func (u *Unmounter) unmountDirect(ctx context.Context, call unmountCall, disk proc.Mount) (done bool, err error) {
+	mounted, err := u.Users.Mounts(ctx)
+	if err != nil {
+		return false, err
+	}
+	path := string(call.Path)
+	if mountNamed(call.TID, path, call.Flags).Kind == api.KindCFS { // it has just been shared
+		return u.Unmount(ctx, call.TID, path, call.Flags)
+	}
+	all, _, err := catalog.ReadMounts(u.Cluster.Registry().Stale())
+	_, guest := ctxnode.Of(call.TID)
+	if err != nil || catalog.HasDir(all, disk.Dir) || !slices.Contains(DiskDirs(mounted), disk.Dir) ||
+		slices.Contains(LocalDirs(nil), disk.Dir) || Top(mounted, disk.Dir).ID != disk.ID && !guest {
+		return false, err
+	}
+	m := cfsd.Mount{Node: u.Cluster.Self(), Dir: disk.Dir}
+	if err := u.Guards.withTurn(ctx, m, func() error {
+		if _, planned := u.Daemon.Plan().Mount(m.Name()); !planned {
+			cfsd.Detach(m.DiskPath()) // left by a node daemon that was killed during an attempt
+		}
+		return call.run(ctx)
+	}); err != nil {
+		return false, err
+	}
+	if now, planned := u.Daemon.Plan().Mount(m.Name()); !planned || now.Dev != disk.Dev {
+		return true, nil
+	}
+	if mountNamed(call.TID, path, call.Flags).Source == m.Name() { // left beneath by a failed attempt
+		return u.Unmount(ctx, call.TID, path, call.Flags)
+	}
+	if call.Flags&noWait != 0 {
+		u.Flusher.FlushForUnmount(ctx, m)
+		return true, nil
 	}
 	return true, u.awaitRelease(ctx, m)
 }

@@ -40,7 +40,7 @@ type Guards struct {
 	Users  *Namespace
 	Log    *slog.Logger
 
-	Load func(module string) error // loads a kernel module from the machine's own root
+	Load func(ctx context.Context, module string) error // Modules.LoadAny
 
 	mu     sync.Mutex
 	byName map[string]*guardedDisk
@@ -106,22 +106,33 @@ func (gs *Guards) Update(ctx context.Context) {
 	}
 }
 
-// change calls f, which may mount, hold or unmount the disk, and then settles the disk.
-func (gs *Guards) change(ctx context.Context, m cfsd.Mount, f func() error) error {
-	if m.Dir == "/" || !keeper.OnMachine() {
-		return f()
-	}
+// withTurn calls f while nothing else changes the disk's mount, guard or hold.
+func (gs *Guards) withTurn(ctx context.Context, m cfsd.Mount, f func() error) error {
 	d := gs.disk(m.Name())
 	if err := d.turn.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	defer d.turn.Release(1)
-	err := f()
-	// A new thread is in the daemon's mount namespace.
-	return sys.OnThread(func() error { gs.settleAndLog(ctx, m.Name()); return err })
+	return f()
 }
 
-// withoutHold is change for an f that calls umount(2). The guard stays in place.
+// change calls f, which may mount, hold or unmount the disk, and then settles the disk.
+func (gs *Guards) change(ctx context.Context, m cfsd.Mount, f func() error) error {
+	if m.Dir == "/" {
+		return f()
+	}
+	return gs.withTurn(ctx, m, func() error {
+		err := f()
+		if !keeper.OnMachine() {
+			return err
+		}
+		// A new thread is in the daemon's mount namespace.
+		return sys.OnThread(func() error { gs.settleAndLog(ctx, m.Name()); return err })
+	})
+}
+
+// withoutHold is change for an f that calls umount(2). The guard stays in place. If no guard can be mounted, the
+// disk's server keeps the hold, and f gets EBUSY.
 func (gs *Guards) withoutHold(ctx context.Context, m cfsd.Mount, f func() error) error {
 	return gs.change(ctx, m, func() error {
 		if m.Dir == "/" || !keeper.OnMachine() {
@@ -130,8 +141,10 @@ func (gs *Guards) withoutHold(ctx context.Context, m cfsd.Mount, f func() error)
 		if gs.settleAndLog(ctx, m.Name()); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := gs.Daemon.DropHold(m.Name()); err != nil { // there is one only if no guard can be mounted
-			return err
+		if m.Disk == "" {
+			if err := gs.Daemon.DropHold(m.Name()); err != nil {
+				return err
+			}
 		}
 		return f()
 	})
@@ -149,7 +162,7 @@ func (gs *Guards) hold(m cfsd.Mount, tree int) error {
 func (gs *Guards) settleAndLog(ctx context.Context, name string) {
 	d, err := gs.disk(name), gs.settle(ctx, name)
 	if err != nil && !d.failed && ctx.Err() == nil {
-		gs.Log.Warn("umount(2) in a service may fail with EBUSY until this disk has its guard",
+		gs.Log.Warn("umount(2) may fail with EBUSY until this disk has its guard",
 			"op", "umount", "mount", name, "err", err)
 	}
 	d.failed = err != nil
@@ -205,10 +218,28 @@ func (gs *Guards) guardDirect(ctx context.Context, m cfsd.Mount) error {
 	if err == nil && state != guardArmed {
 		err = gs.arm(ctx, m)
 	}
-	if err != nil && !errno.Is(err, errno.NotFound) && !errors.Is(err, unix.ENOENT) { // settle logs a missing driver
+	if err != nil && !errno.Is(err, errno.NotFound) {
 		return fmt.Errorf("guard the disk against umount(2): %w", err)
 	}
 	return nil
+}
+
+// holdDirect makes the guard of guardDirect idle for the rest of a change: it holds the direct mount, and waits for
+// the flush of an earlier umount(2).
+func (gs *Guards) holdDirect(ctx context.Context, m cfsd.Mount) error {
+	if !guardsApply() {
+		return nil
+	}
+	if err := gs.holdByPath(ctx, m); err != nil && !errors.Is(err, unix.ENOENT) {
+		return err
+	}
+	for range retry.Until(ctx, time.Millisecond, fastPollInterval) {
+		state, err := gs.state(ctx, m.Name())
+		if err == nil && state != guardFlushing || errno.Is(err, errno.NotFound) {
+			return nil
+		}
+	}
+	return context.Cause(ctx)
 }
 
 // sharedMounts returns the users' mounts. If the services have not yet made them shared, it does so in the same way.
@@ -286,7 +317,7 @@ func (gs *Guards) arm(ctx context.Context, m cfsd.Mount) error {
 	if err := gs.remove(ctx, m.Name()); err != nil {
 		return err
 	}
-	_ = gs.Load("loop") // the listener reports a missing driver
+	_ = gs.Load(ctx, "loop") // the listener reports a missing driver
 	var parent int
 	if err := gs.Users.Do(ctx, func() (err error) {
 		parent, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(m.Dir), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)

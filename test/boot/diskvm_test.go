@@ -79,6 +79,20 @@ func TestMachineServesDisks(t *testing.T) {
 		harness.ExpectOnDisk(t, data.Path, "file", "early"+signal)
 		released()
 	}
+	// A disk that cannot get a guard stays local.
+	m.Must(m.First, "mv /dev/loop-control /dev/hidden && mount /dev/vdc "+harness.CollidingMountPoint)
+	m.WaitOutput(m.First, harness.SlowPoll+"ssi status", "create a loop device")
+	m.Must(m.First, "umount "+harness.CollidingMountPoint+" && mv /dev/hidden /dev/loop-control")
+	harness.ExpectUnmounted(t, other.Path)
+	// Nested disks are shared in turn, and both get guards.
+	m.Must(m.First, "mount /dev/vdc /srv/d && (cd /srv/d && mount --mkdir /dev/vdb in)")
+	shared("/srv/d/in")
+	for _, d := range [][2]string{{"/srv/d/in", data.Path}, {"/srv/d", other.Path}} {
+		m.Must(m.First, `systemd-run --quiet --wait -p DefaultDependencies=no python3 -Sc 'import ctypes, os; `+
+			`d = b"`+d[0]+`"; open(d + b"/file", "wb", 0).write(d); os._exit(ctypes.CDLL(None).umount(d))'`)
+		harness.ExpectOnDisk(t, d[1], "file", d[0])
+	}
+	released()
 	m.Must(m.First, "mount /dev/vdb /srv/d")
 	shared("/srv/d") // the last guard must not delay the shutdown
 	// A disk that was shared before the services started has a guard, and is no longer held.

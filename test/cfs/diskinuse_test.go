@@ -11,8 +11,9 @@ import (
 // until that program has left.
 func TestDiskInUse(t *testing.T) {
 	c := harness.StartCFS(t, 2, harness.WithProfile("lan"))
-	for _, name := range []string{"a", "b"} {
-		c.Script(2, "mknod /dev/"+name+" b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
+	images := map[string]string{"a": harness.EmptyDisk(t).Path, "b": harness.EmptyDisk(t).Path}
+	for name, image := range images {
+		c.Script(2, "mknod /dev/"+name+" b "+harness.LoopDevice(t, image))
 	}
 	// The disks are prepared at /run/a, which is never shared.
 	c.Script(2, `mkdir /srv/a /run/a; mount /dev/a /run/a; mkdir /run/a/b; mount /dev/b /run/a/b
@@ -39,18 +40,61 @@ until set -- `+cfsd.Dir+`/*.disk; [ -e $1 ]; do :; done; cd /srv/a; sleep 600 >/
 		}
 		expectSharedAfter(c, "mount /dev/b /srv/a/b; kill "+pid)
 	})
-	c.Subtest("entered while the submounts are attached", func(c *harness.Cluster) {
-		// Many submounts lengthen the time between the last check and the removal of the direct mount.
-		pid := c.Script(2, `mount -r /dev/a /srv/a; mount -r /dev/b /srv/a/b
+	// Many submounts lengthen the time between the arrival of CFS and the removal of the direct mount.
+	const untilReplacing = `mount -r /dev/a /srv/a; mount -r /dev/b /srv/a/b
 for d in /srv/a/many/*; do mount -t tmpfs many $d; done; mount -o remount,rw /srv/a
-until grep -q ' /srv/a fuse' /proc/self/mounts; do :; done; cd /srv/a; sleep 600 >/dev/null 2>&1 & echo $!`)
+until grep -q ' /srv/a fuse' /proc/self/mounts; do :; done
+`
+	const removeMany = "umount /srv/a/many/*; mount -o remount,rw /srv/a/b; "
+	c.Subtest("entered while it is replaced", func(c *harness.Cluster) {
+		pid := c.Script(2, untilReplacing+"cd /srv/a; sleep 600 >/dev/null 2>&1 & echo $!")
 		if c.Script(2, "stat -fc %T /proc/"+pid+"/cwd/") == "ext2/ext3" {
 			expectLocal(c)
-			c.ExpectEqual("a file in a submount", c.Script(2, "cat /srv/a/b/file"), "inner")
-		} else {
-			t.Log("the shell was late and arrived on CFS")
 		}
-		expectSharedAfter(c, "umount /srv/a/many/*; mount -o remount,rw /srv/a/b; kill "+pid)
+		c.ExpectEqual("a file in a submount", c.Script(2, "cat /srv/a/b/file"), "inner")
+		c.ExpectEqual("its relative path", c.Script(2, "cat /proc/"+pid+"/cwd/b/file"), "inner")
+		expectSharedAfter(c, removeMany+"kill "+pid)
+	})
+	c.Subtest("node daemon killed while it is replaced", func(c *harness.Cluster) {
+		c.Script(2, `daemon=$(pgrep -P 1 -xf 'ssi node'); (`+untilReplacing+
+			`while grep -q ' /srv/a ext4' /proc/self/mounts && [ $(grep -c ^many /proc/self/mounts) = 200 ]; do :; done
+kill -9 $daemon; cat /srv/a/b/file) >/run/seen 2>&1 &`)
+		c.WaitOutput(2, "cat /run/seen", "inner")
+		c.WaitOutput(1, "ls /srv/a", "many")
+		c.ExpectEqual("the number of submounts", c.Script(2, "grep -c ^many /proc/self/mounts"), "200")
+		expectSharedAfter(c, removeMany)
+	})
+	// A descriptor in a socket belongs to no process.
+	const hiddenUser = `mount -r /dev/a /srv/a; mount -r /dev/b /srv/a/b
+python3 -c 'import os, signal, socket
+a, b = socket.socketpair(); fd = os.open("/srv/a/sleep", 0); socket.send_fds(a, [b"x"], [fd]); os.close(fd)
+if pid := os.fork(): print(pid)
+else: os.closerange(0, 3); signal.pause()'
+mount -o remount,rw /srv/a; mount -o remount,rw /srv/a/b`
+	c.Subtest("unmounted after a failed attempt", func(c *harness.Cluster) {
+		pid := c.Script(2, hiddenUser)
+		expectLocal(c)
+		c.Script(2, "umount /srv/a/b; kill "+pid+"; until umount /srv/a; do :; done")
+		harness.ExpectUnmounted(c.T, images["a"])
+	})
+	c.Subtest("with a user that /proc does not show", func(c *harness.Cluster) {
+		pid := c.Script(2, hiddenUser)
+		expectLocal(c)
+		c.ExpectEqual("a file in a submount", c.Script(2, "cat /srv/a/b/file"), "inner")
+		c.Script(2, "chmod 751 /srv/a; touch /srv/a/late; kill "+pid)
+		c.WaitOutput(2, "stat -fc %T /srv/a", "fuseblk")
+		c.ExpectEqual("changes between two attempts", c.Script(2, "echo $(stat -c %a /srv/a) /srv/a/la*"),
+			"751 /srv/a/late")
+		expectSharedAfter(c, "true")
+	})
+	c.Subtest("above a shared disk", func(c *harness.Cluster) {
+		c.Script(2, "mount -r /dev/a /srv/a; mount /dev/b /srv/a/b")
+		c.WaitOutput(1, "cat /srv/a/b/file", "inner")
+		c.Script(2, "mount -o remount,rw /srv/a")
+		c.WaitMatch(2, "ssi status; stat -fc type:%T /srv/a", "unmount /srv/a/b|type:fuse")
+		c.ExpectEqual("the type of the outer disk", c.Script(2, "stat -fc %T /srv/a"), "ext2/ext3")
+		c.ExpectEqual("a file on the inner disk", c.Script(1, "cat /srv/a/b/file"), "inner")
+		expectSharedAfter(c, "umount /srv/a/b; mount /dev/b /srv/a/b")
 	})
 	c.Subtest("in a detached mount", func(c *harness.Cluster) {
 		pid := c.Script(2, `mount /dev/a /run/a; cd /run/a; sleep 600 >/dev/null 2>&1 & cd /; umount -l /run/a
