@@ -103,10 +103,14 @@ func (q *request) finishSync(o *openFile) unix.Errno {
 // setWriteError answers sys.CFSSetWriteError. The file's other opens are not affected.
 func (q *request) setWriteError(o *openFile) unix.Errno {
 	var e uint32
-	if _, err := binary.Decode(q.Input, binary.NativeEndian, &e); err != nil || e == 0 || e > uint32(unix.EHWPOISON) {
+	if _, err := binary.Decode(q.Input, binary.NativeEndian, &e); err != nil || e > uint32(unix.EHWPOISON) {
 		return unix.EINVAL
 	}
 	n := o.inode
+	if e == 0 && !q.writerHasError(n) {
+		q.Result(0, nil)
+		return 0
+	}
 	if n.err == 0 {
 		n.err, n.reporter = unix.Errno(e), q.Unique
 		q.saveErrors(n)
@@ -114,6 +118,19 @@ func (q *request) setWriteError(o *openFile) unix.Errno {
 	q.setCursor(o, n.errSeq-1)
 	q.Result(0, nil)
 	return 0
+}
+
+// writerHasError reports whether an open file that may be mapped for writing has yet to report an error.
+func (c *Client) writerHasError(n *inode) bool {
+	if n.err == 0 {
+		return false
+	}
+	for _, o := range c.opens {
+		if o.inode == n && o.flags&unix.O_ACCMODE == unix.O_RDWR && n.hasErrorFor(o) {
+			return true
+		}
+	}
+	return false
 }
 
 // callerProcess returns the PID of the process whose thread has made the request, or 0.

@@ -40,6 +40,7 @@ const (
 	// open file description will report, or 0.
 	CFSFinishSync = 'C'<<8 | 0xf6 // _IO
 	// CFSSetWriteError takes an errno, which the next fsync(2) and close(2) of this open file description report.
+	// 0 selects the error, if any, that a description which is open for reading and writing has yet to report.
 	CFSSetWriteError = 1<<30 | 4<<16 | 'C'<<8 | 0xf7 // _IOW
 )
 

@@ -21,6 +21,8 @@ ask "$setup"; chattr +i; ask 'ctypes.memset(m, 0, 3) and 1'
 	for _, test := range []struct{ name, setup, move, want string }{
 		{"stays", "c.close(f)", seen + ":", "-1, 0"},
 		{"open", "0", seen + "migrate 3 $P", "-1, 0"},
+		{"closed", "c.close(f)", seen + "migrate 3 $P", "-1, 0"},
+		{"returns", "c.close(f)", seen + "migrate 3 $P; migrate 2 $P; migrate 1 $P", "-1, 0"},
 		{"dry run", "c.close(f)", seen + "migrate --dry-run 3 $P", "-1, 0"},
 		{"reported", "c.close(f)", seen + "ask 'msync()'; migrate 3 $P", "0, 0"},
 	} {

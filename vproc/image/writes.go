@@ -42,16 +42,30 @@ func (s *Snapshot) syncMapped() error {
 		if !in.Mapped || !in.Written || !s.cfs[in.Device] {
 			continue
 		}
-		open := func() (int, error) { return unix.Open(s.links[i], unix.O_RDONLY|unix.O_CLOEXEC, 0) }
+		open := func() (int, error) { return openMapped(s.links[i]) }
 		fd, err := open()
 		if err == nil {
-			err = errors.Join(s.startSync(in, fd, open), unix.Close(fd))
+			err = s.startSync(in, fd, open)
+			_ = unix.Close(fd) // the process gets any error itself
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", in.Path, err)
 		}
 	}
 	return nil
+}
+
+// openMapped opens a mapped file. The mapping's own open file is out of reach, so the new one takes the error that any
+// writer on this node has pending.
+func openMapped(link string) (int, error) {
+	fd, err := unix.Open(link, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	if err := unix.IoctlSetPointerInt(fd, sys.CFSSetWriteError, 0); err != nil && !errors.Is(err, unix.ENOTTY) {
+		return -1, errors.Join(err, unix.Close(fd))
+	}
+	return fd, nil
 }
 
 // finishSyncs waits until the files are stored.
