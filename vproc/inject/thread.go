@@ -165,34 +165,12 @@ func (t *Thread) store() error {
 }
 
 // diverted calls f, in which the thread may make calls.
-func (t *Thread) diverted(f func() error) error { return t.divertedTo(unix.SYS_GETPID, [6]uint64{}, f) }
-
-// Complete makes a call, and ends the thread's own interrupted call with result. If the tracer dies, either both
-// happen or neither. If the call fails, the error is its unwrapped errno, and the thread's own call stays interrupted.
-func (t *Thread) Complete(result uint64, nr int, args [6]uint64) error {
-	interrupted := t.Registers.AX
-	t.Registers.AX = result
-	return t.divertedTo(nr, args, func() error {
-		value, err := t.call(nr, args)
-		if err != nil {
-			err = fmt.Errorf("call %d: %w", nr, err)
-		} else if value < 0 {
-			err = unix.Errno(-value)
-		}
-		if err != nil {
-			t.Registers.AX = interrupted
-		}
-		return err
-	})
-}
-
-// divertedTo is like diverted. The thread makes the given call if the tracer dies before f has chosen another.
-func (t *Thread) divertedTo(nr int, args [6]uint64, f func() error) error {
+func (t *Thread) diverted(f func() error) error {
 	r, mask := t.untraced()
 	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, r.resumed(), mask), int64(t.p.code)); err != nil {
 		return fmt.Errorf("write to the vDSO: %w", err)
 	}
-	err := cmp.Or(t.tracee().SetRegisters(t.Registers.Calling(t.p.code, nr, args)),
+	err := cmp.Or(t.tracee().SetRegisters(t.Registers.Calling(t.p.code, unix.SYS_GETPID, [6]uint64{})),
 		t.tracee().SetMask(^uint64(0)))
 	if err == nil {
 		err = f()
