@@ -88,8 +88,8 @@ func (s *Server) sharedDirectory(dir uint64) bool {
 	return homeOf(dir) != 0 || s.tmpfs.inSharedTree(dir)
 }
 
-// removeAt executes the Unlink r at the home of the file at, which is the removed file or its directory. It reports the
-// removal of a shared directory to the other nodes.
+// removeAt executes the Unlink r at the home of the file at, which is the removed file or its directory. It reports
+// the removal of a shared directory to the other nodes.
 func (q request) removeAt(at uint64, r *Request) error {
 	report := q.Op == fuse.Rmdir && q.s.sharedDirectory(at)
 	_, err := q.do(homeOf(at), r)
