@@ -34,16 +34,21 @@ type List struct {
 	Doubtful []Set // the holders of locks that may turn out to be lost
 }
 
-// Publish replaces the list of this node.
-func (l List) Publish() error {
+// Publish replaces the list of this node. If there is no space for it, all checks fail until the next call.
+func (l List) Publish() error { return l.write(listFile) }
+
+func (l List) write(path string) error {
 	if len(l.Lost)+len(l.Doubtful) == 0 {
-		return os.RemoveAll(listFile)
+		return os.RemoveAll(path)
 	}
 	text, err := json.Marshal(l)
 	if err != nil {
 		return err
 	}
-	return whole.Write(listFile, 0o644, text)
+	if err = whole.Write(path, 0o644, text); err != nil {
+		return errors.Join(err, os.WriteFile(path, nil, 0o644)) // an empty file needs no space
+	}
+	return nil
 }
 
 // Listed reports whether the list has any entry, in which case Check may wait.
@@ -68,16 +73,24 @@ func Check(ctx context.Context, tid int) (err error) {
 }
 
 // Current returns the published list, including the claims that are known to be lost.
-func Current() (list List, _ error) {
-	text, err := os.ReadFile(listFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	} else if err == nil {
-		err = json.Unmarshal(text, &list)
-	}
+func Current() (List, error) {
+	list, err := readList(listFile)
 	claims, failed := LostClaims(0)
 	list.Lost = append(list.Lost, claims...)
 	return list, errors.Join(err, failed)
+}
+
+func readList(path string) (list List, _ error) {
+	text, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return list, nil
+	case err == nil && len(text) == 0:
+		err = fmt.Errorf("%s could not be written; free some space there and end the programs that hold locks", path)
+	case err == nil:
+		err = json.Unmarshal(text, &list)
+	}
+	return list, err
 }
 
 // CheckNow is Check without waiting.
