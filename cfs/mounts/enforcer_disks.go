@@ -73,6 +73,10 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
 			}
+			for _, dir := range bypassingDirs(l.mounted, m, append(BareDirs(l.Mounter.StateDir), l.local...)) {
+				l.err = errors.Join(l.err, fmt.Errorf("%s: this mount reaches the files of %s without CFS, "+
+					"so programs can read old data; unmount it and bind it again", dir, m.Dir))
+			}
 			covered := Top(l.mounted, m.Dir).Dev == m.Dev || gated(l.mounted, m.Dir)
 			if !catalog.HasDir(l.all, m.Dir) && !covered && !l.attempting(m.Dir) {
 				l.share = append(l.share, catalog.FromPlan(m))

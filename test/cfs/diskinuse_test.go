@@ -96,6 +96,14 @@ mount -o remount,rw /srv/a; mount -o remount,rw /srv/a/b`
 		c.ExpectEqual("a file on the inner disk", c.Script(1, "cat /srv/a/b/file"), "inner")
 		expectSharedAfter(c, "umount /srv/a/b; mount /dev/b /srv/a/b")
 	})
+	c.Subtest("with an earlier bind mount", func(c *harness.Cluster) {
+		c.Script(2, "mount -r /dev/a /srv/a; mount --mkdir --bind /srv/a/many /srv/bound; mount -o remount,rw /srv/a")
+		c.WaitOutput(1, "ls /srv/a", "many")
+		c.WaitOutput(1, "ssi status || :", "/srv/bound: this mount reaches the files of /srv/a without CFS")
+		c.Script(2, "umount /srv/bound; mount --bind /srv/a/many /srv/bound")
+		c.WaitOutput(2, "ssi status | grep -q /srv/bound || echo repaired", "repaired")
+		expectSharedAfter(c, "umount /srv/bound; mount /dev/b /srv/a/b")
+	})
 	c.Subtest("in a detached mount", func(c *harness.Cluster) {
 		pid := c.Script(2, `mount /dev/a /run/a; cd /run/a; sleep 600 >/dev/null 2>&1 & cd /; umount -l /run/a
 mount /dev/a /srv/a; echo $!`)
