@@ -21,12 +21,14 @@ const (
 	waitTime = 100 * time.Millisecond
 	// endTime is how long a parent is traced before that, while its child ends.
 	endTime = time.Second
+	// slowWaitTime is how long a parent is traced that is already waiting, and only lacks a processor.
+	slowWaitTime = 10 * time.Second
 )
 
 // Deliver is for the end of a child that stands here for a process elsewhere, which has ended as ws says and used u.
 // It calls end once, on the calling goroutine: that has the child end, and returns when the parent can wait for it.
-// The parent's wait tells of u and of a core dump, if it comes within waitTime and the parent can be traced unnoticed.
-// An error means that u does not count for the parent's children; all else was done.
+// The parent's wait tells of u and of a core dump, if it begins within waitTime and the parent can be traced
+// unnoticed. An error means that u does not count for the parent's children; all else was done.
 func Deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usage, end func()) error {
 	return here.deliver(ctx, pid, ws, u, end, waitTime)
 }
@@ -72,6 +74,8 @@ func Spare(ctx context.Context, pid int) (done func()) {
 
 // trace calls end while another thread traces the parent. By the end of that thread it is let go without a stop.
 func (p *parent) trace(ctx context.Context, end func(), patience time.Duration) {
+	slow, stop := context.WithTimeout(ctx, slowWaitTime)
+	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, endTime+patience)
 	defer cancel()
 	seized, tracer := make(chan struct{}), 0
@@ -81,7 +85,7 @@ func (p *parent) trace(ctx context.Context, end func(), patience time.Duration) 
 			tracer = unix.Gettid()
 			p.seize()
 			close(seized)
-			p.follow(ctx)
+			p.follow(ctx, slow)
 			return nil
 		})
 	})

@@ -27,7 +27,8 @@ const (
 const (
 	sysPoll, sysSelect, sysPause, sysEpollWait = 7, 23, 34, 232
 
-	restartNoHand = -514 // include/linux/errno.h
+	restartSys    = -512 // include/linux/errno.h
+	restartNoHand = -514
 	coreFlag      = 0x80 // of a status of wait(2)
 	toldSize      = 40   // bytes of struct rusage up to ru_maxrss
 )
@@ -49,6 +50,7 @@ type parent struct {
 	ws      unix.WaitStatus
 	used    Usage
 	threads []int // that are traced
+	waiting []int // that are still in the wait in which seize found them
 }
 
 // asleep is the call in which a thread sleeps, with its first arguments; proc.NoSyscall if it does not.
@@ -77,6 +79,7 @@ func (p *parent) seize() {
 			}
 		}
 		if len(p.threads) > 0 {
+			p.waiting = slices.Clone(p.threads)
 			return
 		}
 		call, _ := asleep(p.pid)
@@ -115,10 +118,11 @@ func (p *parent) attach(tid int, stop bool) {
 	}
 }
 
-// follow lets the threads go from call to call, until the child is gone or ctx ends.
-func (p *parent) follow(ctx context.Context) {
+// follow lets the threads go from call to call, until the child is gone or ctx ends. A wait that has begun is
+// followed until slow ends.
+func (p *parent) follow(ctx, slow context.Context) {
 	for last, more := time.Now(), true; len(p.threads) > 0; {
-		more = more && ctx.Err() == nil
+		more = more && (ctx.Err() == nil || len(p.waiting) > 0 && slow.Err() == nil)
 		switch tid, status, err := sys.PeekStop(); {
 		case tid != 0:
 			more, last = p.stopped(tid, status, more), time.Now()
@@ -146,6 +150,10 @@ func (p *parent) stopped(tid, status int, more bool) bool {
 	case signal != inject.SyscallStop:
 		pass = int(signal)
 		p.correctSignal(tid)
+	}
+	// The result is ENOSYS at the entry of a call.
+	if result := int64(r.AX); pass != 0 || result != restartSys && result != -int64(unix.ENOSYS) {
+		p.waiting = slices.DeleteFunc(p.waiting, func(t int) bool { return t == tid })
 	}
 	if r.Is64Bit() && p.correctWait(tid, &r) { // it may have ended before the first stop
 		more = false

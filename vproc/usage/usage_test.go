@@ -131,6 +131,18 @@ func TestWaitsAreCorrected(t *testing.T) {
 	}
 }
 
+// A wait that has begun is corrected even if it ends late, as on a busy machine.
+func TestSlowWaitIsCorrected(t *testing.T) {
+	f := found(t, build(t), "wait4")
+	f.await(unix.SYS_WAIT4)
+	testkit.Must(t, ledger(t.TempDir()).deliver(t.Context(), f.child, dumped, used(), func() {
+		time.AfterFunc(3*waitTime, func() { _ = unix.Kill(f.child, unix.SIGKILL) })
+	}, waitTime))
+	if got := f.line(); got != "1 70 8 123456" {
+		t.Errorf("the parent is told %q", got)
+	}
+}
+
 // Such a parent is told what the kernel knows, and the time counts for its children all the same.
 func TestParentsThatDoNotWait(t *testing.T) {
 	parent := build(t)
