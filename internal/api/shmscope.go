@@ -4,7 +4,8 @@ const (
 	// KeyShmScope is the registry key that says which new names in /dev/shm are shared. The default is ShmRegular.
 	KeyShmScope = "/sys/shm/scope"
 	// ShmAll shares all types of files, and ShmRegular only regular files directly in /dev/shm.
-	ShmAll, ShmRegular = "all", "regular"
+	ShmAll     = "all"
+	ShmRegular = "regular"
 	// MethodSetShmScope is a method of the node daemon: ShmScope → nothing; root.
 	MethodSetShmScope = "ssi.ipc.SetShmScope"
 )
