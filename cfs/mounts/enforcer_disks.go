@@ -57,9 +57,15 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			l.err = errors.Join(l.err, fmt.Errorf("%s: cannot share this disk, "+
 				"because node %d already shares a mount at that directory", disk.Dir,
 				l.all[i].Node))
-		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) &&
+		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) && !l.releasingBelow(disk.Dir) &&
 			!l.attempting(filepath.Dir(disk.Dir)) { // parents first
-			l.change(disk.Dir, func() error { return l.Mounter.ReplaceDisk(ctx, disk) })
+			l.change(disk.Dir, func() error {
+				// ReplaceDisk would miss an inner disk that was unmounted since this pass began.
+				if err := checkMovable(l.mounted, disk.Dir, cfsd.Plan{Mounts: l.planned}); err != nil {
+					return err
+				}
+				return l.Mounter.ReplaceDisk(ctx, disk)
+			})
 		}
 	}
 	expected := func(dir string) bool {
@@ -94,6 +100,15 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 	// it to return.
 	l.withdraw = slices.DeleteFunc(slices.Clone(l.missingDisks), func(m api.MountInfo) bool {
 		return !catalog.HasDir(before, m.Dir)
+	})
+}
+
+// releasingBelow reports whether this node still serves a disk that was unmounted from below dir. A disk at dir would
+// hide it on the other nodes, which could then not unmount it.
+func (l *diskPass) releasingBelow(dir string) bool {
+	return !l.attempting(dir) && slices.ContainsFunc(l.planned, func(m cfsd.Mount) bool {
+		return m.Node == l.Cluster.Self() && m.Dir != dir && AtOrAbove(m.Dir)(dir) && !m.Due &&
+			Top(l.mounted, m.Dir).Dir == "" && !slices.ContainsFunc(l.pending, LineAt(m.Dir))
 	})
 }
 

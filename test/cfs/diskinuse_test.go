@@ -94,7 +94,11 @@ mount -o remount,rw /srv/a; mount -o remount,rw /srv/a/b`
 		c.WaitMatch(2, "ssi status; stat -fc type:%T /srv/a", "unmount /srv/a/b|type:fuse")
 		c.ExpectEqual("the type of the outer disk", c.Script(2, "stat -fc %T /srv/a"), "ext2/ext3")
 		c.ExpectEqual("a file on the inner disk", c.Script(1, "cat /srv/a/b/file"), "inner")
-		expectSharedAfter(c, "umount /srv/a/b; mount /dev/b /srv/a/b")
+		// Until the inner disk is released, the outer one would hide it on node 1.
+		c.ExpectEqual("the outer disk before the release", c.Script(2, `umount /srv/a/b &
+while outer=$(grep ' /srv/a fuse' /proc/self/mounts || :); ssi mounts | grep -q /srv/a/b; do printf %s "$outer"; done
+wait $!`), "")
+		expectSharedAfter(c, "mount /dev/b /srv/a/b")
 	})
 	c.Subtest("with an earlier bind mount", func(c *harness.Cluster) {
 		c.Script(2, "mount -r /dev/a /srv/a; mount --mkdir --bind /srv/a/many /srv/bound; mount -o remount,rw /srv/a")
