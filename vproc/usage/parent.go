@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -50,7 +51,7 @@ type parent struct {
 	ws      unix.WaitStatus
 	used    Usage
 	threads []int // that are traced
-	waiting []int // that are still in the wait in which seize found them
+	waiting []int // that are in a call that may reap the child
 }
 
 // asleep is the call in which a thread sleeps, with its first arguments; proc.NoSyscall if it does not.
@@ -63,6 +64,12 @@ func asleep(tid int) (call int64, args [2]uint64) {
 func (p *parent) waits(call int64, args [2]uint64) bool {
 	return call == unix.SYS_WAIT4 && (int32(args[0]) <= 0 || int32(args[0]) == p.child.PID) ||
 		call == unix.SYS_WAITID && (args[0] != unix.P_PID || int32(args[1]) == p.child.PID)
+}
+
+// entersWait reports whether a stopped thread is about to begin or restart such a call.
+func (p *parent) entersWait(r *inject.Registers) bool {
+	result := int64(r.AX) // ENOSYS at the entry of a call
+	return (result == restartSys || result == -int64(unix.ENOSYS)) && p.waits(r.Call, [2]uint64{r.DI, r.SI})
 }
 
 // seize begins to trace the threads that wait for the child, or else the main one.
@@ -126,13 +133,32 @@ func (p *parent) follow(ctx, slow context.Context) {
 		switch tid, status, err := sys.PeekStop(); {
 		case tid != 0:
 			more, last = p.stopped(tid, status, more), time.Now()
-		case err != nil, !more:
+		case err != nil:
+			return
+		case !more:
+			p.finishWaits(slow)
 			return
 		case time.Since(last) < eagerTime:
 			nap()
 		default:
 			more = !p.child.gone()
 			_ = unix.Nanosleep(&unix.Timespec{Nsec: int64(eagerTime / 4)}, nil)
+		}
+	}
+}
+
+// finishWaits stops each waiting thread once more, because it may have reaped the child and not yet returned.
+// A wait that is still asleep restarts unnoticed.
+func (p *parent) finishWaits(ctx context.Context) {
+	p.waiting = slices.DeleteFunc(p.waiting, func(tid int) bool { return inject.Tracee(tid).Interrupt() != nil })
+	for len(p.waiting) > 0 && ctx.Err() == nil {
+		switch tid, status, err := sys.PeekStop(); {
+		case tid != 0:
+			p.stopped(tid, status, false)
+		case err != nil:
+			return
+		default:
+			_ = retry.Pause(ctx, eagerTime/4) // the loop checks ctx
 		}
 	}
 }
@@ -151,12 +177,12 @@ func (p *parent) stopped(tid, status int, more bool) bool {
 		pass = int(signal)
 		p.correctSignal(tid)
 	}
-	// The result is ENOSYS at the entry of a call.
-	if result := int64(r.AX); pass != 0 || result != restartSys && result != -int64(unix.ENOSYS) {
-		p.waiting = slices.DeleteFunc(p.waiting, func(t int) bool { return t == tid })
-	}
 	if r.Is64Bit() && p.correctWait(tid, &r) { // it may have ended before the first stop
 		more = false
+	}
+	p.waiting = slices.DeleteFunc(p.waiting, func(t int) bool { return t == tid })
+	if more && pass == 0 && p.entersWait(&r) {
+		p.waiting = append(p.waiting, tid)
 	}
 	if r.Is64Bit() && signal != inject.SyscallStop && impatient(r.Call) && int64(r.AX) == -int64(unix.EINTR) {
 		r.AX = 1<<64 + restartNoHand // it fails all the same if a handler runs

@@ -113,7 +113,8 @@ func (f *family) field(name string) string {
 func TestWaitsAreCorrected(t *testing.T) {
 	parent := build(t)
 	for _, argv := range [][]string{{parent, "wait4"}, {parent, "waitid"}, {parent, "handler"}, {parent, "busy"},
-		{parent, "signalfd"}, {parent, "threads"}, {os.Args[0], "Go"}} {
+		{parent, "signalfd"}, {parent, "threads"}, {parent, "preempted"}, {parent, "preempted-second"},
+		{os.Args[0], "Go"}} {
 		t.Run(argv[1], func(t *testing.T) {
 			f := found(t, argv...)
 			switch argv[1] {

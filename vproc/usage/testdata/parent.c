@@ -1,6 +1,7 @@
 // parent WAY makes a child that pauses, prints its PID, waits for it in that way, and prints what it is told: whether
 // there was a core dump, the seconds in user and in system mode, and the KiB of memory.
 #define _GNU_SOURCE
+#include <linux/userfaultfd.h>
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
@@ -8,6 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/signalfd.h>
 #include <sys/syscall.h>
@@ -37,6 +40,26 @@ static void *sleeper(void *arg) {
 
 static void *reaper(void *arg) { return reap(), arg; }
 
+// pager takes 300 ms for a page fault.
+static void *pager(void *faults) {
+	struct uffd_msg m;
+	read(*(int *)faults, &m, sizeof m), usleep(300000), close(*(int *)faults);
+	return 0;
+}
+
+// reap_slowly is delayed in the kernel after it has reaped the child, as if it had been preempted.
+static void reap_slowly(void) {
+	static int faults;
+	pthread_t t;
+	int *page = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+	struct uffdio_register missing = {{(long)page, 4096}, UFFDIO_REGISTER_MODE_MISSING};
+	faults = syscall(SYS_userfaultfd, 0);
+	if (ioctl(faults, UFFDIO_API, &(struct uffdio_api){UFFD_API}) || ioctl(faults, UFFDIO_REGISTER, &missing)) exit(2);
+	pthread_create(&t, 0, pager, &faults);
+	if (wait4(-1, page, 0, &used) != child) exit(1);
+	core = !!WCOREDUMP(*page);
+}
+
 int main(int argc, char **argv) {
 	const char *way = argv[1];
 	struct epoll_event e = {EPOLLIN};
@@ -65,6 +88,10 @@ int main(int argc, char **argv) {
 		reap();
 	} else if (!strcmp(way, "threads")) {
 		pthread_create(&t, 0, sleeper, 0), pthread_create(&t, 0, reaper, 0), pthread_join(t, 0);
+	} else if (!strcmp(way, "preempted")) {
+		reap_slowly();
+	} else if (!strcmp(way, "preempted-second")) {
+		waitid(P_PID, child, &info, WEXITED | WNOWAIT), reap_slowly();
 	} else if (!strcmp(way, "late")) { // when its input ends
 		int poller = epoll_create1(0);
 		epoll_ctl(poller, EPOLL_CTL_ADD, 0, &e);
