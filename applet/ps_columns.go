@@ -224,8 +224,8 @@ func psTimeColumns() []psColumn {
 		}},
 		{names: "pmem %mem", head: "%MEM", width: 4, num: pmem,
 			text: func(c *psView, p *api.Process) string { return tenths(pmem(c, p)) }},
-		{names: "start_time", head: "START", width: 5, left: true, num: start, text: startTime},
-		{names: "stime", head: "STIME", width: 5, left: true, num: start, text: startTime},
+		{names: "start_time", head: "START", width: 5, num: start, text: startTime},
+		{names: "stime", head: "STIME", width: 5, num: start, text: startTime},
 		{names: "start", head: "STARTED", width: 8, num: start, text: func(c *psView, p *api.Process) string {
 			if t := started(c, p); c.now.Sub(t) < 24*time.Hour {
 				return t.Format("15:04:05")
@@ -237,7 +237,7 @@ func psTimeColumns() []psColumn {
 			if t := started(c, p); c.now.Sub(t) < 24*time.Hour {
 				return t.Format(" 15:04")
 			} else {
-				return t.Format("Jan 02")
+				return t.Format("Jan _2")
 			}
 		}},
 		{names: "lstart", head: "STARTED", width: 24, num: start, text: func(c *psView, p *api.Process) string {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
@@ -105,6 +106,18 @@ NODE USER         PID %CPU %MEM    VSZ
 			!silent && (status != 1 || errOut != "ps: node 4: did not answer within 2s\n") {
 			t.Errorf("%s: status %d, stderr %q", c.words, status, errOut)
 		}
+	}
+}
+
+// The expected line is what procps prints for a process from an earlier year and a day with one digit.
+func TestPSOldStartTimes(t *testing.T) {
+	o, start := newPSOptions(), time.Date(2020, time.March, 5, 12, 0, 0, 0, time.UTC)
+	testkit.Must(t, o.addColumns("stime=,start_time=,start=,bsdstart="))
+	var out strings.Builder
+	view, rows := newPSView(start.AddDate(1, 0, 0), &listing{}), []*api.Process{{Start: start.UnixMilli()}}
+	testkit.Must(t, o.print(&out, view, rows, o.form(true), 80))
+	if want := " 2020  2020   Mar 05 Mar  5\n"; out.String() != want {
+		t.Errorf("got %q, want %q", out.String(), want)
 	}
 }
 
