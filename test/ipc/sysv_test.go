@@ -177,7 +177,9 @@ def wander():
 for round in range(0, 40, 40 // `+fmt.Sprint(harness.Rounds(8, 40))+`):
     child = Child(wander)
     until(lambda: values(s, 1) != (5,))
-    for _ in range(3 * round): assert (time.sleep(0.001), values(s, 1))[1] == (4,), round
+    for _ in range(3 * round):
+        time.sleep(0.001)
+        assert (now := values(s, 1)) == (4,), (round, now, os.waitpid(child.pid, os.WNOHANG))
     os.kill(child.pid, 9), os.waitpid(child.pid, 0), os.close(child.out)
     limit = time.time() + 30
     until(lambda: values(s, 1) != (4,) or time.time() > limit)

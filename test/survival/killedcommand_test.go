@@ -24,7 +24,9 @@ func TestKilledCommand(t *testing.T) {
 			c.T.Errorf("%+v", got)
 		}
 	})
+	run("sibling", "sibling")
 	testkit.Must(t, c.Delay(c.Context(), 1, 2, 50*time.Millisecond))
+	run("leaving", "leaving")
 	run("migrating", "migrating")
 	run("pidfd", "pidfd")
 }

@@ -1,6 +1,7 @@
 """killed.py CASE [ARGUMENT...] runs a case of TestKilledCommand on node 1."""
 
 import os
+import select
 import signal
 import socket
 import subprocess as sp
@@ -48,9 +49,46 @@ def migrating():
     kill(["onnode", "2", *COMMAND, "3"])
 
 
+def daemon_pid(role):
+    return int(sp.check_output(["localview", "pgrep", "-oP1", "-xf", "ssi " + role]))
+
+
+def leaving():
+    """The process is killed when it has just become a surrogate."""
+    child = sp.Popen([*COMMAND, "2"])
+    until(lambda: "python" not in os.readlink(f"/proc/.local/{child.pid}/exe"))
+    until(lambda: "sleeping" in open(f"/proc/.local/{child.pid}/status").read())
+    child.kill()
+    assert child.wait() == -9
+    while sp.call(["onnode", "2", "test", "-e", f"/proc/.local/{child.pid}"]) == 0:
+        if select.select([listener], [], [], 0)[0]:
+            command = listener.accept()[0]
+            command.recv(20)
+            check_ended(command)
+
+
+def sibling():
+    """Node 2 finds out by itself that a caller is gone. Other processes of its group get no signal."""
+    other = sp.Popen(["onnode", "2", "cat"], stdin=sp.PIPE, stdout=sp.PIPE, bufsize=0)
+    other.stdin.write(b"a"), other.stdout.read(1)
+    child = sp.Popen(["onnode", "2", *COMMAND])
+    command, _ = accept()
+    node, rexecd = daemon_pid("node"), daemon_pid("rexecd")
+    os.kill(rexecd, signal.SIGSTOP)
+    try:
+        os.kill(node, signal.SIGKILL)
+        until(lambda: not os.path.exists(f"/proc/.local/{node}"))
+        child.kill()
+        assert not command.recv(1)
+    finally:
+        os.kill(rexecd, signal.SIGCONT)
+    assert child.wait() == -9
+    assert other.communicate(b"b")[0] == b"b", other.returncode
+
+
 def pidfd():
     """The same lasts until the parent, which is on node 2, has stopped looking for its child."""
-    daemon = int(sp.check_output(["localview", "pgrep", "-oP1", "-xf", "ssi rexecd"]))
+    daemon = daemon_pid("rexecd")
     if not os.fork():
         listener.close()
         gate, release = os.pipe()

@@ -20,9 +20,8 @@ type Host interface {
 	// Readmit returns nil if the command is lost.
 	Readmit(token [protocol.TokenSize]byte, req *protocol.Request) Incoming
 	// ExecSurrogate turns a frozen process on its home node into a surrogate. On error the process is unchanged.
-	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
-	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte),
-		err error)
+	// Otherwise the result must be called.
+	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (ServeSurrogate, error)
 	// IsIntermediate reports whether a process is an intermediate surrogate, or is about to become one.
 	IsIntermediate(pid int32) bool
 	// IsPlaceholder reports whether a process only holds the PID of a remote process.
@@ -112,3 +111,7 @@ type Outcome interface {
 	// CallerConnected reports whether the caller has connected to this node.
 	CallerConnected() bool
 }
+
+// ServeSurrogate starts the caller of a new surrogate. pending has the siginfo_t of the signals that migrated with the
+// process. It calls held as soon as rexecd can delay the surrogate's parent, or with false if the surrogate is dead.
+type ServeSurrogate func(pending [][]byte, held func(bool))

@@ -42,7 +42,7 @@ type homeRoute struct {
 	*source
 	engine *Engine
 	caller protocol.CallerInfo
-	serve  func(pending [][]byte) // starts the surrogate's caller; set by commit
+	serve  ServeSurrogate // set from the commit until it is called
 }
 
 func (m *homeRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
@@ -59,15 +59,28 @@ func (m *homeRoute) commit(func(int32) bool) (err error) {
 	return err
 }
 
-func (m *homeRoute) resumeCopy() error {
+// resumeCopy discards the copy if the surrogate was killed before rexecd held it, because its parent may already know.
+func (m *homeRoute) resumeCopy() (err error) {
 	m.leftHome(m.PID)
-	return m.write(frameCommit)
+	m.startCaller(func(held bool) {
+		if held {
+			err = m.write(frameCommit)
+		} else {
+			err = m.write(frameAbort)
+		}
+	})
+	return err
 }
 
 func (m *homeRoute) end(left bool) {
-	if left {
-		m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending))
+	if left && m.serve != nil { // after a crash of rexecd, the caller's connection resumes the copy
+		m.startCaller(func(bool) {})
 	}
+}
+
+func (m *homeRoute) startCaller(held func(bool)) {
+	m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending), held)
+	m.serve = nil
 }
 
 // request returns the command that the process will be on the target, and fills in m.caller.

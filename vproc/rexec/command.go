@@ -21,6 +21,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/wire"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
@@ -140,6 +141,7 @@ func (c *command) serve() {
 	if c.callerKilled || c.exitSent.Load() || c.migrated.Load() != nil || c.orphaned() {
 		defer func() { _ = c.p.pidfd.Close() }() // other goroutines may still use it
 	} else {
+		c.p.alone = c.identity.PID != 0 && !poll.Closed(c.failed)
 		c.runner.procs.hangups.add(c.p)
 	}
 	c.io.Close() // after queuing the hangup, because closing the terminal causes another

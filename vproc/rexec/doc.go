@@ -88,7 +88,8 @@
 // its connection.
 //
 // When the caller dies or its node leaves the cluster, the command's session gets SIGHUP and SIGCONT, and its process
-// group gets SIGKILL after hangupTime. Processes that left the session keep running. Each attached command is recorded
+// group gets SIGKILL after hangupTime. Processes that left the session keep running. If only the caller of a placed
+// command is lost, these signals go to the command's process alone. Each attached command is recorded
 // under RunDir/rexec by PID and pidfd inode, so that a restarted rexecd can hang up those that it cannot resume from
 // their journals (command_recover.go, package persist).
 // A caller that reconnects too late learns of its loss only after the process has exited (endAbandoned).

@@ -79,15 +79,14 @@ func (h *hangups) run() {
 func hangUpAll(batch []*process) {
 	sessions := make(map[int32]bool, len(batch))
 	for _, p := range batch {
-		sessions[p.pid] = true
+		sessions[p.pid] = !p.alone
 	}
 	members, surrogates := membersOf(sessions)
 	for _, pid := range surrogates { // first, while their commands still exist to receive it
 		hangUp(pid)
 	}
 	for _, p := range batch {
-		p.signal(unix.SIGHUP)
-		p.signal(unix.SIGCONT)
+		p.hangUp()
 	}
 	for _, pid := range members {
 		_ = unix.Kill(pid, unix.SIGHUP)

@@ -48,6 +48,7 @@ type hostedCaller struct {
 	ready      chan struct{}
 	exited     atomic.Bool   // the command has reported its exit
 	returning  atomic.Bool   // the process is returning home
+	held       chan bool     // whether rexecd could trace the surrogate; capacity 1
 	ended      chan struct{} // closed when the caller has ended
 	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
 	quiet      chan struct{} // closed when the caller no longer forwards the streams
@@ -69,9 +70,12 @@ type callerHost struct {
 }
 
 // start runs the caller for a new or recovered surrogate. conn may be nil.
-func (ch *callerHost) start(j *journal, known [][]byte, conn net.Conn) {
+func (ch *callerHost) start(j *journal, conn net.Conn) { <-ch.begin(j, nil, conn).ready }
+
+// begin is like start, but does not wait until the caller is ready.
+func (ch *callerHost) begin(j *journal, known [][]byte, conn net.Conn) *hostedCaller {
 	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
-		dead: make(chan struct{}), quiet: make(chan struct{}),
+		dead: make(chan struct{}), quiet: make(chan struct{}), held: make(chan bool, 1),
 		session: protocol.Session{Caller: j.PID, Inode: inodeOf(j.pidfd)}}
 	ch.mu.Lock()
 	ch.byPID[j.PID] = h
@@ -89,7 +93,7 @@ func (ch *callerHost) start(j *journal, known [][]byte, conn net.Conn) {
 			delete(ch.byPID, j.PID)
 		}
 	})
-	<-h.ready
+	return h
 }
 
 // lookup returns the caller of a surrogate, or nil.
@@ -126,6 +130,7 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 	var firstSignal uint64
 	h.unsent, firstSignal = h.state.Signals()
 	h.p, err = surrogate.Hold(int(h.PID), surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal})
+	h.held <- err == nil
 	if conn != nil && err != nil {
 		_ = conn.Close()
 	} else if conn != nil {

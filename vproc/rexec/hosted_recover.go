@@ -109,7 +109,7 @@ func (ch *callerHost) recoverJournal(files, state []*os.File, found *recoveredLi
 	default:
 		_, finished := j.state.Finished()
 		found.unfinished[j.state.Progress().Token] = !finished
-		ch.start(j, nil, nil)
+		ch.start(j, nil)
 	}
 }
 

@@ -113,7 +113,7 @@ func (ch *callerHost) shrink(conn net.Conn) {
 		return
 	}
 	_ = conn.SetDeadline(time.Time{})
-	ch.start(j, nil, conn)
+	ch.start(j, conn)
 }
 
 func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal, err error) {

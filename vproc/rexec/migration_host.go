@@ -27,7 +27,7 @@ func (h migrationHost) Outgoing(pid int32) migrate.Outgoing {
 }
 
 func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
-	first protocol.Progress) (serve func(pending [][]byte), err error) {
+	first protocol.Progress) (migrate.ServeSurrogate, error) {
 	program, err := h.programs.installSurrogate(p.PID)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,11 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 	}
 	_ = p.Detach() // fails only if the process was killed
 	j.departed = true
-	return func(pending [][]byte) { h.callers.start(j, pending, nil) }, nil
+	return func(pending [][]byte, held func(bool)) {
+		caller := h.callers.begin(j, pending, nil)
+		held(<-caller.held)
+		<-caller.ready
+	}, nil
 }
 
 func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incoming, *Failure) {

@@ -29,6 +29,7 @@ type process struct {
 
 	inode      uint64 // of pidfd; set by processTable.attach
 	statusLost bool   // the exit in events is a substitute
+	alone      bool   // a hangup spares its process group, whose other members may have living callers
 }
 
 // maxEvents is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
@@ -101,9 +102,22 @@ func (p *process) sendOnce(once persist.Once, who sys.Identity, sig unix.Signal,
 	})
 }
 
-// kill kills the process, and the process group that it leads.
+// hangUp sends SIGHUP and SIGCONT to the process group, or only to the process if it is alone.
+func (p *process) hangUp() {
+	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGCONT} {
+		if p.alone {
+			_ = p.send(sig, 0) // it may have exited
+		} else {
+			p.signal(sig)
+		}
+	}
+}
+
+// kill kills the process and, unless it is alone, the process group that it leads.
 func (p *process) kill() {
-	_ = p.send(unix.SIGKILL, pidfdGroup)
+	if !p.alone {
+		_ = p.send(unix.SIGKILL, pidfdGroup)
+	}
 	_ = p.send(unix.SIGKILL, 0)
 }
 
