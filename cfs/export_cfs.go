@@ -127,6 +127,8 @@ func (ex *cfsExporter) enter(ctx context.Context) error {
 			return err
 		}
 	}
+	_ = ex.mounter.ReplaceBinds(ctx, ex.root()) // the enforcer retries and reports errors
+
 	lines, _ := ex.fstab.Lines(ctx) // the enforcer reports errors
 	var failed []string             // the enforcer retries these and the disks below them, and reports errors
 	for _, disk := range ex.mounter.Servable(mounted, mounts.LocalDirs(lines)) {
@@ -145,6 +147,10 @@ func (ex *cfsExporter) enter(ctx context.Context) error {
 	return whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(ex.services)))
 }
 
+func (ex *cfsExporter) root() cfsd.Mount {
+	return cfsd.Mount{Node: ex.cluster.Self(), Dir: "/", Disk: "/"}
+}
+
 // replaceRoot mounts this machine's root by CFS at dir and makes it the root of the calling thread's namespace,
 // keeping all submounts. The directories that ssi itself writes stay on the underlying disk.
 func (ex *cfsExporter) replaceRoot(ctx context.Context, dir string, mounted []proc.Mount) error {
@@ -161,7 +167,7 @@ func (ex *cfsExporter) replaceRoot(ctx context.Context, dir string, mounted []pr
 		return err
 	}
 	defer submounts.Close()
-	root := cfsd.Mount{Node: ex.cluster.Self(), Dir: "/", Disk: "/"}
+	root := ex.root()
 	if err := errors.Join(installServerBootTools(),
 		mounts.LinkDevice(root.Name(), mounts.Root(mounted).Source)); err != nil {
 		return err

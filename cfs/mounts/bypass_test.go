@@ -23,7 +23,11 @@ func TestBypassingDirs(t *testing.T) {
 		"/u":        {Dir: "/home", Dev: "0:30", Options: "rw,subvol=/@home"},
 		"/u /other": {Dir: "/pool", Dev: "0:30", Options: "rw,subvol=/"},
 	} {
-		if got := strings.Join(bypassingDirs(mounted, disk, []string{"/own"}), " "); got != want {
+		var dirs []string
+		for _, m := range bypassing(mounted, directMount(disk), []string{"/own"}) {
+			dirs = append(dirs, m.Dir)
+		}
+		if got := strings.Join(dirs, " "); got != want {
 			t.Errorf("%s: got %q, want %q", disk.Dir, got, want)
 		}
 	}

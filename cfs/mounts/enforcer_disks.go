@@ -74,17 +74,15 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 	}
 	for _, m := range l.Daemon.Plan().Mounts {
 		switch {
-		case m.Node != self || m.Dir == "/":
+		case m.Node != self:
+		case m.Dir == "/":
+			l.reconcileBinds(ctx, m)
 		case HasCFS(l.mounted, m):
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
 			}
-			for _, dir := range bypassingDirs(l.mounted, m, append(BareDirs(l.Mounter.StateDir), l.local...)) {
-				l.err = errors.Join(l.err, fmt.Errorf("%s: this mount reaches the files of %s without CFS, "+
-					"so programs can read old data; unmount it and bind it again", dir, m.Dir))
-			}
 			covered := Top(l.mounted, m.Dir).Dev == m.Dev || gated(l.mounted, m.Dir)
-			if !catalog.HasDir(l.all, m.Dir) && !covered && !l.attempting(m.Dir) {
+			if !covered && l.reconcileBinds(ctx, m) && !catalog.HasDir(l.all, m.Dir) && !l.attempting(m.Dir) {
 				l.share = append(l.share, catalog.FromPlan(m))
 			}
 		case !expected(m.Dir) && !catalog.HasDir(l.all, m.Dir) && !mountedAnywhere(l.mounted, m):
@@ -101,6 +99,22 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 	l.withdraw = slices.DeleteFunc(slices.Clone(l.missingDisks), func(m api.MountInfo) bool {
 		return !catalog.HasDir(before, m.Dir)
 	})
+}
+
+// reconcileBinds replaces the further direct mounts of a served disk. It returns true if there is none to replace.
+func (l *diskPass) reconcileBinds(ctx context.Context, m cfsd.Mount) bool {
+	disk := directMount(m)
+	for _, o := range bypassing(l.mounted, disk, append(l.Mounter.exempt(), l.local...)) {
+		l.err = errors.Join(l.err, fmt.Errorf("%s: this mount reaches the files of %s without CFS, "+
+			"so programs can read old data; unmount it and bind it again", o.Dir, m.Dir))
+	}
+	if len(l.Mounter.binds(l.mounted, disk)) == 0 {
+		return true
+	}
+	l.change(m.Dir, func() error {
+		return l.Guards.withTurn(ctx, m, func() error { return l.Mounter.ReplaceBinds(ctx, m) })
+	})
+	return false
 }
 
 // releasingBelow reports whether this node still serves a disk that was unmounted from below dir. A disk at dir would

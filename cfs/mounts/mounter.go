@@ -66,14 +66,25 @@ func (mt *Mounter) start(ctx context.Context, m cfsd.Mount) (tree int, err error
 
 // place holds a detached mount of m, and attaches it in the calling thread's namespace. Call it within Guards.change.
 func (mt *Mounter) place(m cfsd.Mount, tree int, at string, options []string, flags int) error {
-	var attr unix.MountAttr
+	if err := mt.Guards.hold(m, tree); err != nil {
+		return fmt.Errorf("mount %s: %w", at, err)
+	}
+	return attach(tree, at, mountAttr(options, flags), flags)
+}
+
+// mountAttr returns the attributes of a CFS mount that is attached with these flags of move_mount(2).
+func mountAttr(options []string, flags int) (attr unix.MountAttr) {
 	for _, o := range options {
 		attr.Attr_set |= catalog.Restrictions()[o]
 	}
 	if flags&moveBeneath != 0 {
 		attr.Propagation = unix.MS_SHARED // for uncoverTree
 	}
-	err := errors.Join(mt.Guards.hold(m, tree), unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr))
+	return attr
+}
+
+func attach(tree int, at string, attr unix.MountAttr, flags int) error {
+	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr)
 	if err == nil {
 		err = unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
 	}
@@ -84,15 +95,23 @@ func (mt *Mounter) place(m cfsd.Mount, tree int, at string, options []string, fl
 }
 
 // Servable returns the directly mounted disks that should be served by CFS, parents first. It omits disks at the
-// directories in local, and disks that cannot store a server's state or lack file handles.
+// directories in local, further mounts of a disk, and disks that cannot store a server's state or lack file handles.
 func (mt *Mounter) Servable(mounted []proc.Mount, local []string) (all []proc.Mount) {
-	for _, dir := range slices.Sorted(slices.Values(DiskDirs(mounted))) {
-		m := Top(mounted, dir)
-		if canServe(m) && !slices.Contains(local, dir) && !gated(mounted, dir) &&
-			!slices.ContainsFunc(BareDirs(mt.StateDir), AtOrAbove(dir)) {
-			all = append(all, m)
+	var served []proc.Mount
+	for _, m := range mt.Daemon.Plan().Mounts {
+		if m.Node == mt.Cluster.Self() {
+			served = append(served, directMount(m))
 		}
 	}
+	for _, dir := range DiskDirs(mounted) { // oldest first
+		m := Top(mounted, dir)
+		further := slices.ContainsFunc(served, func(o proc.Mount) bool { return o.Dir != dir && sameVolume(o, m) })
+		if canServe(m) && !further && !slices.Contains(local, dir) && !gated(mounted, dir) &&
+			!slices.ContainsFunc(BareDirs(mt.StateDir), AtOrAbove(dir)) {
+			all, served = append(all, m), append(served, m)
+		}
+	}
+	slices.SortFunc(all, func(a, b proc.Mount) int { return strings.Compare(a.Dir, b.Dir) })
 	return all
 }
 
@@ -104,7 +123,7 @@ func canServe(m proc.Mount) bool {
 func BareDirs(stateDir string) []string { return []string{filepath.Dir(config.Path), stateDir} }
 
 // ReplaceDisk hands a disk to the cfs daemon, and atomically replaces the users' mount with a CFS mount of the same
-// files.
+// files. It then replaces the disk's bind mounts.
 func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 	m := cfsd.Mount{Node: mt.Cluster.Self(), Dir: disk.Dir, Dev: disk.Dev, Options: strings.Join(disk.Options, ",")}
 	plan := mt.Daemon.Plan()
@@ -140,34 +159,49 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 		if !placed && !served {
 			err = errors.Join(err, mt.undo(ctx, m))
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return mt.ReplaceBinds(ctx, m)
 	})
 }
 
-// checkUnused returns the users' mounts, or errInUse if a process uses the direct mount of m's disk.
+// checkUnused returns the users' mounts, or errInUse if a process uses a direct mount of m's disk.
 func (mt *Mounter) checkUnused(ctx context.Context, m cfsd.Mount) ([]proc.Mount, error) {
 	mounted, err := mt.Users.Mounts(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var used bool
-	switch disk := Top(mounted, m.Dir); {
-	case disk.Dev != m.Dev:
+	disk := Top(mounted, m.Dir)
+	if disk.Dev != m.Dev {
 		return nil, errors.New("the disk is no longer mounted")
-	case len(Children(mounted, disk)) > 0:
-		err = checkMovable(mounted, m.Dir, mt.Daemon.Plan())
-	case guestsUse(m.Dir):
+	}
+	for _, direct := range append(mt.binds(mounted, disk), disk) {
+		if err := mt.checkIdle(ctx, mounted, direct.Dir); err != nil {
+			return nil, err
+		}
+	}
+	return mounted, nil
+}
+
+// checkIdle returns an error if the users' mount at dir cannot be replaced now.
+func (mt *Mounter) checkIdle(ctx context.Context, mounted []proc.Mount, dir string) (err error) {
+	var used bool
+	switch {
+	case len(Children(mounted, Top(mounted, dir))) > 0:
+		err = checkMovable(mounted, dir, mt.Daemon.Plan())
+	case guestsUse(dir):
 		used = true
 	default:
-		err = mt.Users.Do(ctx, func() error { used = inUse(m.Dir); return nil })
+		err = mt.Users.Do(ctx, func() error { used = inUse(dir); return nil })
 	}
 	if !used && err == nil {
-		used, err = treeInUse(mounted, m.Dir)
+		used, err = treeInUse(mounted, dir)
 	}
 	if used {
-		return nil, errInUse
+		return errInUse
 	}
-	return mounted, err
+	return err
 }
 
 // checkMovable returns an error if uncoverTree cannot move the submounts of the disk at dir.
@@ -213,14 +247,10 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 			}
 			placed = true
 		}
-		call := unmountCall{TID: unix.Gettid(), Path: []byte(m.Dir)}
-		if len(Children(mounted, disk)) > 0 {
-			call.Tree = disk.ID
-		}
 		if err := refreshRoot(m); err != nil {
 			return err
 		}
-		if err := call.run(ctx); err != nil {
+		if err := removeTop(ctx, mounted, disk); err != nil {
 			return err
 		}
 		return refreshRoot(m)
@@ -229,6 +259,15 @@ func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err err
 		err = errInUse
 	}
 	return placed, err
+}
+
+// removeTop unmounts a mount of the calling thread's namespace, and moves its submounts to the mount beneath it.
+func removeTop(ctx context.Context, mounted []proc.Mount, top proc.Mount) error {
+	call := unmountCall{TID: unix.Gettid(), Path: []byte(top.Dir)}
+	if len(Children(mounted, top)) > 0 {
+		call.Tree = top.ID
+	}
+	return call.run(ctx)
 }
 
 // refreshRoot updates the attributes of the root directory, which a client caches from its start, after a change

@@ -16,13 +16,15 @@ const withHome = "LABEL=ssi-root / ext4 defaults 0 1\nLABEL=data /home ext4 nosu
 // written.
 func TestMachinesInCFS(t *testing.T) {
 	t.Parallel()
-	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Count: 2, Voters: 1})
+	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Count: 2, Voters: 1, Files: map[string]string{
+		"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n/srv /mnt none bind 0 0\n"}})
 	m.InitClusterInCFS()
 	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67
 	m.NetbootNode(2).Start()
 	m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, "fuse.cfs")
 	m.ExpectLine(m.First, "echo one >/srv/file; ssi onnode 2 sed -i s/one/two/ /srv/file; cat /srv/file", "two")
+	m.ExpectLine(m.First, "echo $(cat /mnt/file; findmnt -no FSTYPE /mnt)", "two fuse.cfs")
 	m.ExpectLine(m.First, "echo $(stat -c %Hd:%Ld /; ssi onnode 2 stat -c %Hd:%Ld /)", "0:512 0:512")
 	for _, call := range []string{"sync", "sync -f /"} { // the last columns are the journal's size and the directory
 		m.Must(m.First, `ssi onnode 2 sh -ec 'echo >/srv/file; `+call+`; grep " 0  */$" /proc/cluster/cfs'`)

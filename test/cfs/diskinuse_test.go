@@ -100,13 +100,25 @@ while outer=$(grep ' /srv/a fuse' /proc/self/mounts || :); ssi mounts | grep -q 
 wait $!`), "")
 		expectSharedAfter(c, "mount /dev/b /srv/a/b")
 	})
-	c.Subtest("with an earlier bind mount", func(c *harness.Cluster) {
-		c.Script(2, "mount -r /dev/a /srv/a; mount --mkdir --bind /srv/a/many /srv/bound; mount -o remount,rw /srv/a")
-		c.WaitOutput(1, "ls /srv/a", "many")
-		c.WaitOutput(1, "ssi status || :", "/srv/bound: this mount reaches the files of /srv/a without CFS")
-		c.Script(2, "umount /srv/bound; mount --bind /srv/a/many /srv/bound")
-		c.WaitOutput(2, "ssi status | grep -q /srv/bound || echo repaired", "repaired")
-		expectSharedAfter(c, "umount /srv/bound; mount /dev/b /srv/a/b")
+	c.Subtest("with earlier bind mounts", func(c *harness.Cluster) {
+		pid := c.Script(2, `mount /dev/a /run/a; echo old >/run/a/many/page; umount /run/a; touch /srv/page
+mount -r /dev/a /srv/a; mount -m -B /srv/a/many /srv/dir; mount -B /srv/a/many/page /srv/page; mount -m -B /srv/a /srv/0
+mount -t tmpfs inner /srv/dir/1; echo kept >/srv/dir/1/file; cd /srv/dir; sleep 600 >/dev/null 2>&1 & cd /
+mount -o remount,rw /srv/a; mount -o remount,bind,rw /srv/dir; mount -o remount,bind,rw /srv/0; echo $!`)
+		expectLocal(c)
+		c.Script(2, "kill "+pid)
+		c.WaitOutput(1, "cat /srv/a/many/page", "old")
+		c.Script(1, "echo new >/srv/a/many/page")
+		c.ExpectEqual("another node's write", c.Script(2, "cat /srv/dir/page /srv/page /srv/0/many/page | xargs"),
+			"new new new")
+		c.Script(2, "echo newer >/srv/dir/page")
+		c.ExpectEqual("a write through a bind mount", c.Script(1, "cat /srv/a/many/page"), "newer")
+		c.ExpectEqual("the submount and the read-only mount",
+			c.Script(2, "echo $(cat /srv/dir/1/file; test -w /srv/page || echo ro)"), "kept ro")
+		c.Script(2, "mount -m /dev/a /srv/again")
+		c.WaitOutput(2, "stat -fc %T /srv/again", "fuseblk")
+		expectSharedAfter(c, `umount /srv/dir/1 /srv/dir /srv/page /srv/0 /srv/again; rm /srv/a/many/page
+mount /dev/b /srv/a/b`)
 	})
 	c.Subtest("in a detached mount", func(c *harness.Cluster) {
 		pid := c.Script(2, `mount /dev/a /run/a; cd /run/a; sleep 600 >/dev/null 2>&1 & cd /; umount -l /run/a
@@ -129,4 +141,20 @@ mount -o remount,rw /srv/a; mount -o remount,rw /srv/a/b; echo $!`)
 			expectSharedAfter(c, "kill "+pid)
 		})
 	}
+}
+
+// A machine makes the bind mounts of fstab before CFS serves its root. A lab does not, so the test brings such a mount
+// from the namespace of PID 1.
+func TestBindMountOfRoot(t *testing.T) {
+	c := harness.StartCFS(t, 2)
+	c.Script(1, `mkdir /srv/www /srv/bound; echo old >/srv/www/page; sync /srv/www/page
+python3 -c 'import ctypes, os
+libc, open_tree, move_mount = ctypes.CDLL(None), 428, 429
+init, users = (os.open(f"/proc/.local/{p}/ns/mnt", 0) for p in (1, "self"))
+libc.setns(init, 0); tree = libc.syscall(open_tree, -1, b"/srv/www", 1)
+libc.setns(users, 0); assert libc.syscall(move_mount, tree, b"", -1, b"/srv/bound", 4) == 0'`)
+	c.WaitOutput(1, "stat -fc %T /srv/bound", "fuseblk")
+	c.Script(2, "cat /srv/www/page")
+	c.Script(1, "echo newer >/srv/bound/page")
+	c.ExpectEqual("a write through the bind mount", c.Script(2, "cat /srv/www/page"), "newer")
 }
