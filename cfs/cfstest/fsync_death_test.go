@@ -104,6 +104,7 @@ func TestRecoveryAfterUnsentChanges(t *testing.T) {
 		p.want("fsync(open('.', 0))", "EIO")
 		p.must("fsync(open('.', 0))")
 		c.Do(Kill(2), Run(2))
+		p.must("fsync(open('.', 0))")
 	}
 	database.must("fsync(f), fsync(d), close(f)")
 }

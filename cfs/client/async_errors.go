@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cfs/holder"
 	"ssi/cfs/rpc"
 	"ssi/internal/api"
 	"ssi/internal/wire"
@@ -26,7 +25,7 @@ type asyncErrors struct {
 
 	// A directory reports err once to each process that started before dueBefore, in nanoseconds since the epoch.
 	dueBefore int64
-	told      map[holder.Process]bool
+	told      map[int]toldProcess // by PID
 }
 
 // errorCursor holds the last values of asyncErrors.errSeq that fsync and close have reported to an open file.
@@ -115,11 +114,11 @@ func (l *asyncErrors) hasErrorFor(o *openFile) bool {
 // takeSyncError returns the error that fsync has to report to its caller. A resent request gets its error again.
 func (q *request) takeSyncError(n *inode, who syncCaller) unix.Errno {
 	o := who.open
-	if !n.hasErrorFor(o) && !n.hasErrorForProcess(who) && (n.err == 0 || n.reporter != q.Unique) {
+	if !n.hasErrorFor(o) && !q.hasErrorForProcess(n, who) && (n.err == 0 || n.reporter != q.Unique) {
 		return 0
 	}
 	if o == nil {
-		n.noteTold(who.process)
+		q.noteTold(n, who.process)
 	}
 	n.reporter, n.unseen = q.Unique, false
 	q.saveErrors(n)
@@ -159,6 +158,11 @@ func (c *Client) loadErrors(entries map[byte][][2][]byte) {
 		if n.hasPages && n.dir == nil {
 			n.rejections++
 		}
+	}
+	for _, e := range entries[keyTold] {
+		var t toldProcess
+		wire.Decode(e[1], &t)
+		c.getInode(string(e[0][8:])).setTold(int(binary.BigEndian.Uint64(e[0])), t)
 	}
 	for _, e := range entries[keyDiskLoss] {
 		var s savedDiskLoss

@@ -8,6 +8,7 @@ import (
 	"ssi/cfs/holder"
 	"ssi/cfs/rpc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 )
 
 // syncCaller describes the caller of fsync(2).
@@ -65,7 +66,8 @@ func (q *request) noteSuspectedLoss(n *inode, reply *rpc.Reply) {
 		return
 	}
 	n.err, n.errSeq, n.reporter, n.lossID = unix.EIO, n.errSeq+1, q.Unique, reply.Count
-	n.dueBefore, n.told = max(n.dueBefore, death.UnixNano()), nil
+	n.dueBefore = max(n.dueBefore, death.UnixNano())
+	q.forgetTold(n)
 	q.saveErrors(n)
 	for _, o := range q.opens {
 		if o.inode == n && opensForWrite(o.flags) {
@@ -75,18 +77,40 @@ func (q *request) noteSuspectedLoss(n *inode, reply *rpc.Reply) {
 	}
 }
 
+// toldProcess is a process that has received the error of a directory.
+type toldProcess struct {
+	Start   holder.Time
+	Request uint64 // that returned the error; it does so again if it is resent
+}
+
 // hasErrorForProcess reports whether fsync of a directory has an error for a process that was not the first to ask.
-func (l *asyncErrors) hasErrorForProcess(who syncCaller) bool {
-	return who.open == nil && l.err != 0 && who.started.UnixNano() < l.dueBefore && !l.told[who.process]
+func (q *request) hasErrorForProcess(n *inode, who syncCaller) bool {
+	t, told := n.told[who.process.PID]
+	told = told && t.Start == who.process.Start && t.Request != q.Unique
+	return who.open == nil && n.err != 0 && who.started.UnixNano() < n.dueBefore && !told
 }
 
 // noteTold records that a process gets the error of a directory.
-func (l *asyncErrors) noteTold(p holder.Process) {
-	if l.unreported() {
-		l.dueBefore, l.told = time.Now().UnixNano(), nil
+func (q *request) noteTold(n *inode, p holder.Process) {
+	if n.unreported() {
+		n.dueBefore = time.Now().UnixNano()
+		q.forgetTold(n)
 	}
+	t := toldProcess{p.Start, q.Unique}
+	n.setTold(p.PID, t)
+	q.saveState(stateKey(keyTold, uint64(p.PID), n.handle), wire.Append(nil, t))
+}
+
+func (l *asyncErrors) setTold(pid int, t toldProcess) {
 	if l.told == nil {
-		l.told = map[holder.Process]bool{}
+		l.told = map[int]toldProcess{}
 	}
-	l.told[p] = true
+	l.told[pid] = t
+}
+
+func (c *Client) forgetTold(n *inode) {
+	for pid := range n.told {
+		c.deleteState(keyTold, uint64(pid), n.handle)
+	}
+	n.told = nil
 }

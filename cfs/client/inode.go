@@ -153,6 +153,7 @@ func (c *Client) dropInode(n *inode) bool {
 		}
 	}
 	if n.err != 0 {
+		c.forgetTold(n)
 		c.deleteState(keyErrors, 0, n.handle)
 	}
 	return true

@@ -38,6 +38,7 @@ const (
 	keyBacking  = 'b' // node ID: a savedBacking
 	keyWBHandle = 'h' // file handle: openFile.wbHandle
 	keyErrors   = 'E' // 0, and a handle: a savedErrors
+	keyTold     = 'T' // PID, and the handle of a directory: a toldProcess
 	keyCursor   = 'R' // file handle: errorCursor.sync, unless it is 0
 	keyFailure  = 'F' // 0: a savedFailure
 	keyDiskLoss = 'D' // 0: a savedDiskLoss
