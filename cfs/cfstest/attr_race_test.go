@@ -36,6 +36,7 @@ func TestRepliesKeepSize(t *testing.T) {
 			group.Go(func() (err error) {
 				defer done.Store(true)
 				for i := 0; i < stepsOr(150) && err == nil && ctx.Err() == nil; i++ {
+					c.Alive()
 					if err = unix.Truncate(remote, size.Load()+2); err == nil {
 						err = call(local, size.Add(2))
 					}
@@ -88,6 +89,7 @@ func TestRepliesKeepLinkCount(t *testing.T) {
 			}
 			var err error
 			for i := 0; i < stepsOr(1000) && err == nil; i++ {
+				c.Alive()
 				err = errors.Join(os.Link(path, path+".2"), remove(path+".2"))
 			}
 			done.Store(true)

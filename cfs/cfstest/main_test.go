@@ -92,7 +92,7 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
 	for _, name := range strings.Fields("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
-		"sort sync touch truncate cat flock true sleep " + programs) {
+		"sort sync touch truncate cat flock true sleep setsid " + programs) {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
 	addPython(t, &config)
