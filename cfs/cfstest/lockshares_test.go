@@ -2,6 +2,7 @@ package cfstest_test
 
 import (
 	"fmt"
+	"os"
 	"testing"
 
 	"ssi/cfs/cfstest"
@@ -11,6 +12,9 @@ import (
 // A user who takes locks until ENOLCK leaves some for another user and for root.
 func TestLockShares(t *testing.T) {
 	testkit.Long(t, "takes 100,000 locks")
+	if os.Getenv(allInside().Env) != "" {
+		t.Skip("skipped: the shares do not depend on the kernel, and take too long on an emulated processor")
+	}
 	c := cfstest.Start(t, cfstest.Options{Nodes: 1})
 	greedy := newActor(t, c.Dir(1))
 	other, root := greedy.neighbour(), greedy.neighbour()
