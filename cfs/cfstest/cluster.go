@@ -40,6 +40,7 @@ type Options struct {
 	Direct bool // no relay, for measurements: Cut and Silence do nothing
 	Local  bool // no daemons: the nodes are bind mounts of the export, to test a test
 
+	Delay       time.Duration // of the network, in each direction
 	Journal     int           // client.Config
 	TwinSize    uint64        // the same
 	IdleTime    time.Duration // the same; a test that makes changes during a Silence needs a long one

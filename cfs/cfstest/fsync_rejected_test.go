@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -126,8 +128,43 @@ func TestMsyncKeepsAcceptedStores(t *testing.T) {
 			if err = unix.Msync(mapping, unix.MS_SYNC); err == nil || errors.Is(err, unix.ENOSPC) {
 				_, err = os.ReadFile(c.Dir(2) + "/f")
 			}
+			c.Alive()
 		}
 		close(done)
 		testkit.Must(t, errors.Join(err, storer.Wait()))
 	})
+}
+
+// A program that stores to many pages does not get them back, one by one, while they are slowly written for a
+// revocation.
+func TestSlowRevocationEnds(t *testing.T) {
+	c := Start(t, Options{Size: lossDiskSize, Delay: 3 * time.Millisecond})
+	f, other := twin(t, c, "/f"), keptOpen(t, c.Dir(1)+"/other", "", 0)
+	testkit.Must(t, errors.Join(writeAt(f, 0, string(make([]byte, largeSize))), f.Sync()))
+	fillTmpfs(t, c.Export)
+	if errors.Join(writeAt(other, 0, "x"), other.Sync()) == nil { // from now on, each page waits for the server
+		t.Fatal("a write to a full disk succeeded")
+	}
+	const pages = 4
+	mapping := mapFile(t, f, largeSize, readWrite)
+	var done atomic.Bool
+	var stores atomic.Int64
+	var storer sync.WaitGroup
+	storer.Go(func() {
+		for !done.Load() {
+			mapping[stores.Add(1)%pages*page]++
+		}
+	})
+	defer storer.Wait()
+	defer done.Store(true)
+	for range 5 {
+		last := stores.Load()
+		testkit.Eventually(t, "all pages are dirty", func() bool { return stores.Load() > last+pages })
+		before := c.Status(1).BytesWritten
+		testkit.Must(t, errorOf(os.Stat(c.Dir(2)+"/f")))
+		if writes := (c.Status(1).BytesWritten - before) / page / pages; writes > 40 {
+			t.Fatalf("one stat on another node wrote each page %d times", writes)
+		}
+		c.Alive()
+	}
 }

@@ -60,7 +60,7 @@ func runParent(s spec) error {
 
 func (p *parent) listen(testEnded func()) error {
 	for range p.Nodes + 1 {
-		r, err := newRelay(p.serverAddr)
+		r, err := newRelay(p.Delay, p.serverAddr)
 		if err != nil {
 			return err
 		}

@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 )
 
 // relay is the network between one client and the server.
 type relay struct {
 	listener *net.TCPListener
 	server   func() string // its address; "" while there is none
+	delay    time.Duration
 
 	mu     sync.Mutex
 	mended sync.Cond
@@ -17,12 +19,12 @@ type relay struct {
 	conns  map[*net.TCPConn]bool
 }
 
-func newRelay(server func() string) (*relay, error) {
+func newRelay(delay time.Duration, server func() string) (*relay, error) {
 	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		return nil, fmt.Errorf("relay: %w", err)
 	}
-	r := &relay{listener: l, server: server, conns: map[*net.TCPConn]bool{}}
+	r := &relay{listener: l, server: server, delay: delay, conns: map[*net.TCPConn]bool{}}
 	r.mended.L = &r.mu
 	go func() {
 		for conn, err := l.AcceptTCP(); err == nil; conn, err = l.AcceptTCP() {
@@ -70,6 +72,7 @@ func (r *relay) copy(to, from *net.TCPConn) {
 	defer to.Close()
 	for buf := make([]byte, 64<<10); ; {
 		n, err := from.Read(buf)
+		time.Sleep(r.delay)
 		if !r.passes(from) || err != nil {
 			return
 		}

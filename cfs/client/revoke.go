@@ -12,8 +12,9 @@ import (
 
 const (
 	// stallThreshold is the time after which an invalidation is assumed to be blocked by a request that waits for the
-	// revocation.
-	stallThreshold = time.Millisecond
+	// revocation. It doubles with each round, up to maxStallThreshold: if the invalidation is only slow, a program
+	// that stores to two pages would otherwise get each back while the other is written, and never release the file.
+	stallThreshold, maxStallThreshold = time.Millisecond, time.Second
 	// minPageHold is the minimum time for which a newly read page stays cached. Without it, two nodes that fault on a
 	// page could take it from each other indefinitely before either has accessed it.
 	minPageHold = 100 * time.Microsecond
@@ -47,6 +48,7 @@ func (c *Client) revoke(n *inode, keep token.Mode) {
 	c.goLocked(func() {
 		c.slowRevokes++
 		defer func() { c.slowRevokes-- }()
+		stall := stallThreshold
 		for !c.stopped() && c.session == session { // see abortRevoke
 			if n.pins > 0 {
 				c.sleep(n.changed.next(), nil)
@@ -60,7 +62,8 @@ func (c *Client) revoke(n *inode, keep token.Mode) {
 			} else if n.inCall {
 				c.finishCall(n)
 			} else if n.mustDrop() {
-				c.dropPages(n)
+				c.dropPages(n, stall)
+				stall = retry.Next(stall, maxStallThreshold)
 			} else if c.mustRecord(n) {
 				c.recordMapping(n)
 			} else if n.mutexWaiter != nil {
@@ -107,9 +110,9 @@ func (c *Client) returnToken(n *inode) {
 }
 
 // dropPages makes the kernel write back and drop the pages of a file. It skips the pages locked by waiting reads,
-// which hold no data yet. A read that arrives meanwhile may lock a page and block the invalidation. Such a read is
+// which hold no data yet. A read that arrives meanwhile may lock a page and block the invalidation. After stall, it is
 // answered under the old token, and sets n.hasPages for another round.
-func (c *Client) dropPages(n *inode) {
+func (c *Client) dropPages(n *inode, stall time.Duration) {
 	if n.exclusive() {
 		c.awaitPageUse(n)
 	}
@@ -126,14 +129,14 @@ func (c *Client) dropPages(n *inode) {
 	padded := n.padded || n.wb != nil && n.attr.Size%pageSize != 0
 	n.hasPages, n.padded, n.mapped = false, false, n.mappers > 0
 	var stuck *time.Timer
-	stuck = time.AfterFunc(stallThreshold, func() {
+	stuck = time.AfterFunc(stall, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if stuck != nil && !c.stopped() {
 			n.wakeWaiters(0, func(w *waiter) bool {
 				return w.mode > n.token || w.atIOBarrier || slices.Contains(reads, w)
 			})
-			stuck.Reset(stallThreshold)
+			stuck.Reset(stall)
 		}
 	})
 	c.invalidateExcept(n, 0, locked)
