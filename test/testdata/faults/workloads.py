@@ -93,6 +93,16 @@ class Database(Locked):
 
     size = 500
 
+    def audit(self):
+        """One worker checks the database while the others wait: nodes that scan it together evict each other's cache."""
+        if not self.report("settings")["audit"]:  # only after the last fault: a check reports I/O errors as damage
+            return
+        with open(self.path + ".audit", "a+") as mark:
+            fcntl.flock(mark, fcntl.LOCK_EX)
+            if os.fstat(mark.fileno()).st_size == 0:
+                self.check()
+                mark.write("passed")
+
     def check_rows(self, rows):
         last = 0
         for i, (count, record) in enumerate(rows):
@@ -115,20 +125,12 @@ class SQLite(Database):
     def open(self):
         self.directory = os.open(DISK, os.O_RDONLY)
         self.db = sqlite3.connect(self.path, isolation_level=None)
-        # integrity_check reports I/O errors as damage, so it only runs after the last fault.
-        if self.report("settings")["audit"]:
-            self.audit()
+        self.audit()
 
-    def audit(self):
-        """One worker checks the database while the others wait: nodes that scan it together evict each other's cache."""
-        with open(self.path + ".audit", "a+") as mark:
-            fcntl.flock(mark, fcntl.LOCK_EX)
-            if os.fstat(mark.fileno()).st_size > 0:
-                return
-            if (result := self.db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
-                raise Violation(f"corrupt: {result}")
-            self.check_rows(self.db.execute("SELECT count, record FROM log ORDER BY count").fetchall())
-            mark.write("passed")
+    def check(self):
+        if (result := self.db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
+            raise Violation(f"corrupt: {result}")
+        self.check_rows(self.db.execute("SELECT count, record FROM log ORDER BY count").fetchall())
 
     def execute(self, statement):
         """Waits for a busy database: a process that exited instead would not witness the fault."""
@@ -162,9 +164,11 @@ class LMDB(Database):
     def open(self):
         self.env = lmdb.open(self.path, map_size=1 << 30)
         self.env.reader_check()  # frees the slots of killed readers
-        if self.report("settings")["audit"]:
-            with self.env.begin() as txn:
-                self.check_rows((int.from_bytes(key, "big"), record) for key, record in txn.cursor())
+        self.audit()
+
+    def check(self):
+        with self.env.begin() as txn:
+            self.check_rows((int.from_bytes(key, "big"), record) for key, record in txn.cursor())
 
     def lock(self):
         self.txn = self.env.begin(write=True)
