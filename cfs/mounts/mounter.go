@@ -96,13 +96,18 @@ func attach(tree int, at string, attr unix.MountAttr, flags int) error {
 
 // Servable returns the directly mounted disks that should be served by CFS, parents first. It omits disks at the
 // directories in local, further mounts of a disk, and disks that cannot store a server's state or lack file handles.
-func (mt *Mounter) Servable(mounted []proc.Mount, local []string) (all []proc.Mount) {
+func (mt *Mounter) Servable(mounted []proc.Mount, local []string) []proc.Mount {
 	var served []proc.Mount
 	for _, m := range mt.Daemon.Plan().Mounts {
 		if m.Node == mt.Cluster.Self() {
 			served = append(served, directMount(m))
 		}
 	}
+	return mt.servableBeside(served, mounted, local)
+}
+
+// servableBeside is Servable, given the direct mounts that CFS has already replaced.
+func (mt *Mounter) servableBeside(served, mounted []proc.Mount, local []string) (all []proc.Mount) {
 	for _, dir := range DiskDirs(mounted) { // oldest first
 		m := Top(mounted, dir)
 		further := slices.ContainsFunc(served, func(o proc.Mount) bool { return o.Dir != dir && sameVolume(o, m) })

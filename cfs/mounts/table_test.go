@@ -37,10 +37,26 @@ const someMounts = `20 20 0:50 / / rw - fuse.cfs cfs-root rw
 29 20 8:9 / /scratch rw - ext4 /dev/sda9 rw
 `
 
+func TestEachVolumeIsServedOnce(t *testing.T) {
+	mounted := proc.Mounts(`2 1 8:1 / /older rw - ext4 /dev/a rw
+3 1 8:1 / /newer rw - ext4 /dev/a rw
+4 1 8:2 / /again rw - ext4 /dev/b rw
+5 1 0:30 /@x /x rw - btrfs /dev/c rw,subvol=/@x
+6 1 0:30 /@y /y rw - btrfs /dev/c rw,subvol=/@y
+`)
+	var got []string
+	for _, m := range (&Mounter{StateDir: "/state"}).servableBeside([]proc.Mount{{Dev: "8:2", Dir: "/b"}}, mounted, nil) {
+		got = append(got, m.Dir)
+	}
+	if want := []string{"/older", "/x", "/y"}; !slices.Equal(got, want) {
+		t.Errorf("%q are served, want %q", got, want)
+	}
+}
+
 func TestServable(t *testing.T) {
 	mounted := proc.Mounts(someMounts)
 	var got []string
-	for _, m := range (&Mounter{StateDir: "/var/lib/ssi"}).Servable(mounted, []string{"/scratch"}) {
+	for _, m := range (&Mounter{StateDir: "/var/lib/ssi"}).servableBeside(nil, mounted, []string{"/scratch"}) {
 		got = append(got, m.Source)
 	}
 	if want := []string{"/dev/sda6", "/dev/sda4", "/dev/sda5"}; !slices.Equal(got, want) {
