@@ -122,7 +122,7 @@ func TestRemovedTreeIsFreed(t *testing.T) {
 
 // A directory replaces another in two steps. A server that is killed between them leaves the second to the next one.
 func TestReplayEndsReplacement(t *testing.T) {
-	c := Start(t, Options{FS: "ext4"})
+	c := Start(t, Options{FS: "ext4", IdleTime: time.Hour})
 	testkit.WriteFile(t, c.Dir(1)+"/d/dir/file", "text", 0o644) // not in the root, whose token node 2 takes when it starts
 	testkit.Must(t, os.Mkdir(c.Dir(1)+"/d/empty", 0o755))
 	testkit.Eventually(t, "the log is empty", func() bool { return c.Try(Sync(1)) == nil && c.Status(1).Journal == 0 })
