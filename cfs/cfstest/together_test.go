@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -167,6 +168,8 @@ func replacement(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betwe
 // sharedCounter: atomic instructions on mappings of one page. A step is over when the first worker has seen that
 // another one has counted, so the page does go back and forth.
 func sharedCounter(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between func(int) error) {
+	// Workers that share a P never count if page faults are slow: Go preempts each between its fault and its store.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), c.Nodes()+1)))
 	testkit.WriteFile(t, c.Dir(1)+"/counter", make([]byte, page), 0o644)
 	var counted atomic.Uint64
 	var done atomic.Bool
