@@ -114,7 +114,7 @@ func (ex *nfsExporter) start(ctx context.Context) (*nfsd.Server, error) {
 	}
 	c := nfsd.Config{Root: "/", In: func(f func() error) error { return ex.users.Do(ctx, f) },
 		Clients: filepath.Join(ex.stateDir, "nfs-clients"), Threads: mounts.NFSThreads,
-		Lease: mounts.NFSLease, Grace: mounts.NFSLease,
+		Lease: mounts.NFSLease(ex.cluster), Grace: mounts.NFSLease(ex.cluster),
 		Fail: func(err error) { ex.log.Warn("NFS export of the shared root failed", "op", "root", "err", err) }}
 	if ex.tunnel {
 		if err := ex.network.AwaitTunnel(ctx); err != nil {

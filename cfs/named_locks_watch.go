@@ -19,7 +19,7 @@ const (
 	// confirmPoll is how often a lock on NFS or Ceph is confirmed, which also renews the lease of an NFS client.
 	confirmPoll = time.Second
 	// confirmValidity is how long a confirmation is trusted. It is well below the leases of both servers.
-	confirmValidity = mounts.NFSLease * 6 / 10
+	confirmValidity = mounts.MinNFSLease * 6 / 10
 )
 
 // Watch does on NFS and Ceph what the client of CFS does by itself: it stops the descendants of this process while the

@@ -248,6 +248,10 @@ func (c *Cluster) Transport() *ics.Transport { return c.transport }
 // NodeLease is how long a node may serve after it last had contact.
 func (c *Cluster) NodeLease() time.Duration { return c.timing.NodeLease }
 
+// DetectionTime is the longest that a node serves without learning of another's death. If the leader has died, a
+// successor is elected within the node's lease, and then waits for the old leader's.
+func (c *Cluster) DetectionTime() time.Duration { return c.timing.NodeLease + c.timing.LeaderLease }
+
 // Members is the membership as far as this node knows.
 func (c *Cluster) Members() *Published[*member.View] { return c.members }
 

@@ -22,9 +22,9 @@ import (
 
 // Parameters of the NFS servers and clients on nodes.
 const (
-	NFSPort    = 2049 // RFC 7530
-	NFSThreads = 8
-	NFSLease   = 10 * time.Second // the kernel's minimum
+	NFSPort     = 2049 // RFC 7530
+	NFSThreads  = 8
+	MinNFSLease = 10 * time.Second // the kernel's minimum
 	// NFSCacheSeconds is how long clients cache file attributes. stat(2) sees another node's change after this time,
 	// and open(2) sees it immediately.
 	NFSCacheSeconds = 3
@@ -47,6 +47,13 @@ func (x *NFSExports) Update(export func(dirs []string) error, dirs []string) err
 		x.dirs, x.last = dirs, failure{export(dirs), time.Now()}
 	}
 	return x.last.err
+}
+
+// NFSLease returns the lease and the grace time of an NFS server. A dead node's locks must last until the commands
+// that inherited them have been killed. A client renews its lease when a third of it is left (fs/nfs/nfs4renewd.c).
+func NFSLease(c *cluster.Cluster) time.Duration {
+	const killTime = time.Second
+	return max(MinNFSLease, 3*(c.DetectionTime()+killTime))
 }
 
 // NFSDisks exports the disks of a node that uses another machine's root, if that root is not on CFS.
@@ -110,7 +117,7 @@ func (d *NFSDisks) export(ctx context.Context, root catalog.Location, now []stri
 		}
 		d.server, err = nfsd.Start(ctx, nfsd.Config{In: func(f func() error) error { return d.Users.Do(ctx, f) },
 			Clients: filepath.Join(d.StateDir, "nfs-clients"), Listen: []netip.AddrPort{netip.AddrPortFrom(d.addr,
-				NFSPort)}, Threads: NFSThreads, Lease: NFSLease, Grace: NFSLease,
+				NFSPort)}, Threads: NFSThreads, Lease: NFSLease(d.Cluster), Grace: NFSLease(d.Cluster),
 			Fail: func(err error) {
 				d.Log.Warn("NFS export of this node's disks failed",
 					"op", "mounts", "err", err)

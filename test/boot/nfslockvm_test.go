@@ -8,7 +8,8 @@ import (
 	"ssi/test/harness"
 )
 
-// On an NFS root, the command of `ssi lock` stops before another node gets the lock, and does not continue.
+// On an NFS root, the command of `ssi lock` stops before another node gets the lock, and does not continue. A
+// remote command ends before the lock that it has inherited.
 func TestMachinesLockOnNFS(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -29,8 +30,13 @@ func TestMachinesLockOnNFS(t *testing.T) {
 	m.WaitOutput(third, "ssi lock -n a true || echo status $?", "status 75")
 	const state = `read p </run/pid; read _ _ s _ </proc/$p/stat; echo state $s` // builtins: the root is cut off
 	m.WaitOutput(second, state, "state S")
+	m.Must(second, `(flock /srv/lock ssi onnode 3 sh -c 'echo $$ >/run/pid; exec sleep 9999' </dev/null &)`)
+	m.WaitOutput(third, state, "state S")
+	m.Must(third, `(until flock -n 8; do :; done; read _ _ s _ </proc/$p/stat || s=Z; echo state $s) 8>/srv/lock >/run/seen & :`)
 	m.Must(second, "cd /proc/$p")
 	second.Link(0, false)
+	m.WaitOutput(third, harness.SlowPoll+"cat /run/seen", "state")
+	m.ExpectLine(third, "cat /run/seen", "state Z")
 	m.WaitOutput(third, "ssi lock -n a echo free", "free")
 	m.ExpectLine(second, "read _ _ s _ <stat; echo state $s", "state T")
 	second.Link(0, true)
