@@ -128,6 +128,9 @@ const SiginfoSize = 128
 // StatfsSize is sizeof(struct statfs) on x86-64.
 const StatfsSize = 120
 
+// Statfs64Size is sizeof(struct statfs64) on i386.
+const Statfs64Size = 84
+
 // The sizes of struct rusage and struct tms on x86-64.
 const rusageSize, timesSize = 144, 32
 
@@ -207,9 +210,11 @@ var table = [...]Call{
 	{Nr: Migrate, Name: "migrate", X64: ClusterBase + 6, I386: ClusterBase + 6, Class: Always},
 	// so that the gate knows, see package gate
 	{Nr: LandlockRestrictSelf, Name: "landlock_restrict_self", X64: 446, I386: 446, Class: Always},
-	// About /proc, which the gate answers itself. Programs of 32 bits are told what the kernel says.
-	{Nr: Statfs, Name: "statfs", X64: 137, I386: -1, Class: Path,
+	// About /proc, which the gate answers itself.
+	{Nr: Statfs, Name: "statfs", X64: 137, I386: 99, Class: Path,
 		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
+	{Nr: Statfs, Name: "statfs64", X64: -1, I386: 268, Class: Path,
+		Mem: [2]Memory{{Arg: 2, Dir: Out, Size: Statfs64Size}}},
 	{Nr: Openat, Name: "openat", X64: 257, I386: 295, Class: Directory, PID: 2},
 	{Nr: Openat, Name: "open", X64: 2, I386: 5, Class: Directory, PID: 1},
 	// Duplicates of what stands for a process elsewhere.
@@ -217,8 +222,10 @@ var table = [...]Call{
 	{Nr: Fcntl, Name: "fcntl", X64: 72, I386: 55, Class: Duplicate},
 	{Nr: Fcntl, Name: "fcntl64", X64: -1, I386: 221, Class: Duplicate},
 	// as statfs
-	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: -1, Class: Open,
+	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: 100, Class: Open,
 		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
+	{Nr: Fstatfs, Name: "fstatfs64", X64: -1, I386: 269, Class: Open,
+		Mem: [2]Memory{{Arg: 2, Dir: Out, Size: Statfs64Size}}},
 	// With the CPU time of other nodes. Programs of 32 bits are told what the kernel says.
 	{Nr: Getrusage, Name: "getrusage", X64: 98, I386: -1, Class: Used,
 		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: rusageSize}}},

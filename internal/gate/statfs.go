@@ -59,13 +59,36 @@ func (c *caught) fileSystem(f *frame, m *taskMemory) {
 		c.goOn()
 		return
 	}
-	out, err := binary.Append(nil, binary.LittleEndian, &fs)
+	out, err := f.encodeStatfs(&fs)
 	if err != nil || c.valid() != nil {
 		c.goOn()
 		return
 	}
 	f.outSize = len(out)
 	c.conclude(f, m, &call.Outcome{Reply: call.Reply{Out: out}})
+}
+
+// encodeStatfs returns the structure of the caller's architecture, as fs/statfs.c does.
+func (f *frame) encodeStatfs(fs *unix.Statfs_t) (out []byte, _ error) {
+	order, wide := binary.LittleEndian, f.row.Mem[0].Size == call.Statfs64Size
+	switch {
+	case !f.compat:
+		return binary.Append(nil, order, fs)
+	case wide && f.args[1] != call.Statfs64Size:
+		return nil, unix.EINVAL
+	case !wide && (fs.Blocks|fs.Files)>>32 != 0:
+		return nil, unix.EOVERFLOW
+	}
+	out = order.AppendUint32(order.AppendUint32(nil, uint32(fs.Type)), uint32(fs.Bsize))
+	for _, count := range []uint64{fs.Blocks, fs.Bfree, fs.Bavail, fs.Files, fs.Ffree} {
+		if wide {
+			out = order.AppendUint64(out, count)
+		} else {
+			out = order.AppendUint32(out, uint32(count))
+		}
+	}
+	return binary.Append(out, order,
+		[9]int32{fs.Fsid.Val[0], fs.Fsid.Val[1], int32(fs.Namelen), int32(fs.Frsize), int32(fs.Flags)})
 }
 
 // statProc executes a statfs(2) or fstatfs(2) if it is about the cluster-wide /proc, and reports whether it has.

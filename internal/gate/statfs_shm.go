@@ -3,7 +3,9 @@ package gate
 import (
 	"bytes"
 	"os"
+	"path/filepath"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -21,6 +23,13 @@ func onShm(dir int, path string) bool {
 	return device == shm
 }
 
+// namesShm reports whether an absolute path appears to lead into /dev/shm. The gate resolves no other path, because
+// that could block it on any file server.
+func namesShm(path string) bool {
+	path = filepath.Clean(path) + "/"
+	return strings.HasPrefix(path, "/dev/shm/") || strings.HasPrefix(path, "/run/shm/")
+}
+
 // statShm executes a statfs(2) or fstatfs(2) if it is about the cluster-wide /dev/shm, and reports whether it has.
 // shm_open(3) of glibc 2.28 refuses that directory unless its type is tmpfs.
 func (c *caught) statShm(f *frame, m *taskMemory, fs *unix.Statfs_t) bool {
@@ -33,10 +42,17 @@ func (c *caught) statShm(f *frame, m *taskMemory, fs *unix.Statfs_t) bool {
 	switch {
 	case e != 0:
 		return false
-	case bytes.HasPrefix(path, []byte("/dev/shm")), bytes.HasPrefix(path, []byte("/run/shm")):
-		from, resolve = m.proc+"/root", unix.RESOLVE_IN_ROOT
-	case bytes.HasPrefix(path, []byte("/")), !onShm(unix.AT_FDCWD, from):
-		return false
+	case bytes.HasPrefix(path, []byte("/")):
+		if from, resolve = m.proc+"/root", unix.RESOLVE_IN_ROOT; !namesShm(string(path)) {
+			return false
+		}
+	case !onShm(unix.AT_FDCWD, from):
+		cwd, _ := os.Readlink(from) // the caller has ended
+		path = append([]byte(cwd+"/"), path...)
+		root, _ := os.Readlink(m.proc + "/root")
+		if from, resolve = m.proc+"/root", unix.RESOLVE_IN_ROOT; root != "/" || !namesShm(string(path)) {
+			return false
+		}
 	}
 	who, err := c.g.ids.once(c.n.TID)
 	if err != nil {
