@@ -18,9 +18,11 @@ func planAppend(r *Request, size int64) *Outcome {
 
 // writeNative executes a Write to a file that no other node maps.
 func (s *Server) writeNative(fd int, r *Request, reply *Reply) (err error) {
-	flags := 0
+	flags := unix.RWF_NOAPPEND // see reopen
 	if r.GetFlags()&unix.O_APPEND != 0 {
 		flags = unix.RWF_APPEND
+	} else if protection(fd)&appendOnly != 0 {
+		return unix.EPERM
 	}
 	reply.Outcome, err = s.tmpfs.outcomes.apply(r.GetOrigin(), func() *Outcome {
 		var st unix.Stat_t

@@ -173,7 +173,8 @@ func (q request) rename() error {
 	if homeOf(replaced.GetNode()) == home {
 		replaced = nil
 	}
-	if err := cmp.Or(q.checkReplace(moved, replaced), q.checkNewName(moved.GetNode(), to.Node, q.Name2)); err != nil {
+	if err := cmp.Or(q.checkReplace(moved, replaced), q.checkRemovable(replaced),
+		q.checkNewName(moved.GetNode(), to.Node, q.Name2)); err != nil {
 		return err
 	}
 	if q.origin != nil {

@@ -36,23 +36,28 @@ func (q request) setsFlags() bool {
 	return q.Op == fuse.Ioctl && (q.IoctlIn().Command == unix.FS_IOC_SETFLAGS || q.IoctlIn().Command == setXflags)
 }
 
-// serveFlags gets or sets the flags of a file of this node. It refuses the immutable and append-only flags: the kernel
-// would enforce them against this daemon, which opens files for writing, and not against the users of an open file.
+// serveFlags gets or sets the flags of a file of this node. A file that other nodes map cannot be protected, because
+// its pages could no longer move.
 func (s *Server) serveFlags(r *Request) ([]byte, error) {
-	refused, known := map[uint32]uint32{unix.FS_IOC_GETFLAGS: 0, getXflags: 0,
-		unix.FS_IOC_SETFLAGS: 0x10 | 0x20, // FS_IMMUTABLE_FL, FS_APPEND_FL
+	protecting, known := map[uint32]uint32{unix.FS_IOC_GETFLAGS: 0, getXflags: 0,
+		unix.FS_IOC_SETFLAGS: immutable | appendOnly,
 		setXflags:            0x08 | 0x10, // FS_XFLAG_IMMUTABLE, FS_XFLAG_APPEND
 	}[r.GetFlags()]
-	arg := make([]byte, xflagsSize)
-	if copy(arg, r.GetData()); !known || binary.NativeEndian.Uint32(arg)&refused != 0 {
+	if !known {
 		return nil, unix.EOPNOTSUPP
+	}
+	s.sharing.RLock()
+	defer s.sharing.RUnlock()
+	arg := make([]byte, xflagsSize)
+	if copy(arg, r.GetData()); binary.NativeEndian.Uint32(arg)&protecting != 0 && s.hasObject(r.GetNode()) {
+		return nil, unix.EBUSY
 	}
 	err := s.tmpfs.with(r.GetNode(), func(fd int) (err error) {
 		if _, err = sys.Ioctl(fd, uintptr(r.GetFlags()), arg); !errors.Is(err, unix.EBADF) {
 			return err
 		}
-		// The kernel opens the file first, so only a directory has no descriptor but one of O_PATH.
-		if fd, err = sys.OpenAgain(fd, unix.O_RDONLY|unix.O_DIRECTORY); err != nil {
+		// The descriptor has O_PATH. The kernel sends the request only for directories and regular files.
+		if fd, err = sys.OpenAgain(fd, unix.O_RDONLY|unix.O_NONBLOCK); err != nil {
 			return err
 		}
 		defer func() { _ = unix.Close(fd) }()

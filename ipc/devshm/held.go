@@ -150,15 +150,20 @@ func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
 	if err != nil {
 		return nil, errors.Join(err, opened.Close())
 	}
-	text, err := sys.MemoryFile("note", 0, wire.Append(nil, note{node, f.backing}))
-	if err == nil {
-		f.box, err = h.shelf.Put(opened, text)
-		_ = text.Close()
-	}
-	if err != nil {
+	if f.box, err = h.store(opened, note{node, f.backing}); err != nil {
 		return nil, errors.Join(err, h.close(f))
 	}
 	return f, nil
+}
+
+// store has PID 1 keep a file.
+func (h *held) store(opened *os.File, n note) (*keeper.Box, error) {
+	text, err := sys.MemoryFile("note", 0, wire.Append(nil, n))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = text.Close() }()
+	return h.shelf.Put(opened, text)
 }
 
 func (h *held) drop(f *file) {

@@ -143,6 +143,9 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		s.held.removeOther(life, node)
 		return &Reply{}, nil
 	case fuse.Open:
+		if err := s.admitOpen(node, r.GetFlags()); err != nil {
+			return failure(err), nil
+		}
 		if err := s.held.hold(node, func() (*os.File, error) { return s.tmpfs.open(node) },
 			func(f *file) { s.held.addOther(life, node, f) }); err != nil {
 			return failure(err), nil

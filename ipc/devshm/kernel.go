@@ -215,6 +215,9 @@ func (q request) open() error {
 				return unix.EPERM
 			}
 		}
+		if err := q.s.admitOpen(q.Node, q.OpenIn().Flags); err != nil {
+			return err
+		}
 		var o fuse.Opened
 		err := q.s.held.hold(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) },
 			func(f *file) { o = q.s.countOpen(f) })
@@ -238,7 +241,7 @@ func (q request) open() error {
 // openForeign counts an open of a file of another node.
 func (q request) openForeign(node uint64) (*Attr, error) {
 	q.s.count(node, 1)
-	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Open), Node: node})
+	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Open), Node: node, Flags: q.OpenIn().Flags})
 	if err != nil {
 		q.s.count(node, -1)
 	}

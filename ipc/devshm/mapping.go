@@ -170,6 +170,9 @@ func (s *Server) shareFile(node uint64, file *os.File) error {
 	defer s.sharing.Unlock()
 	name := s.keyOf(node).Name
 	if s.shared[name] == nil {
+		if protection(int(file.Fd())) != 0 { // its pages could not move
+			return unix.EPERM
+		}
 		seen := sys.FileID{Device: s.device, Inode: s.inode(node)}
 		s.markGuarded(file, unix.FAN_MARK_ADD)
 		var o *dsm.Object

@@ -27,7 +27,9 @@ func (s *Server) modify(ctx context.Context, from id.Node, r *Request, reply *Re
 		s.held.visit(node)
 	}
 	var err error
-	if r.GetKillPrivileges() {
+	if fuse.Op(r.GetOp()) == fuse.Setattr { // truncate(2) does not open the file
+		err = s.admitOpen(node, unix.O_WRONLY)
+	} else if r.GetKillPrivileges() {
 		err = s.tmpfs.with(node, killPrivileges)
 	}
 	if err == nil {

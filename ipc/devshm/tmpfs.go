@@ -56,7 +56,7 @@ func closing(err error) bool {
 	return err != nil && !errors.As(err, &e)
 }
 
-// open opens a regular file to read and write.
+// open opens a regular file to read and, if it allows that, to write.
 func (t *tmpfs) open(node uint64) (file *os.File, err error) {
 	err = t.with(node, func(path int) error {
 		file, err = reopen(path)
@@ -70,7 +70,10 @@ func reopen(path int) (*os.File, error) {
 		return nil, cmp.Or(err, error(unix.EINVAL))
 	}
 	fd, err := sys.OpenAgain(path, unix.O_RDWR)
-	if errors.Is(err, unix.ETXTBSY) { // a service executes it
+	if errors.Is(err, unix.EPERM) { // it may be append-only
+		fd, err = sys.OpenAgain(path, unix.O_RDWR|unix.O_APPEND)
+	}
+	if errors.Is(err, unix.ETXTBSY) || errors.Is(err, unix.EPERM) { // a service executes it, or it is immutable
 		fd, err = sys.OpenAgain(path, unix.O_RDONLY)
 	}
 	if err != nil {

@@ -33,6 +33,7 @@ fd = os.open("file", os.O_RDWR)
 os.mkdir("dir", 0o700), os.mkdir("dir/below"), os.symlink("/sys", "out")
 print("type", [kind(f) for f in (fd, "/dev/shm", "/dev/shm/", "/dev/shm/file", ".", "dir/below", "out", "/dev/shm/out", "none")],
       stranger(lambda: (kind("/dev/shm/dir"), kind("/dev/shm/dir/below"))))
+print("type from outside", os.chdir("/dev"), [kind(f) for f in ("shm", "//dev/./shm", "../dev/shm/file")], os.chdir("shm"))
 print("inodes", {e.inode() == os.lstat(e).st_ino < 1 << 32 for e in os.scandir()}, there("stat -c %i file") == str(os.fstat(fd).st_ino),
       subprocess.check_output(["stat", "-c%W", "file"]) != b"0\n")
 
@@ -68,20 +69,53 @@ for f, flags in itertools.product((fd, os.open("dir", os.O_RDONLY)), (NODUMP | N
           tried(fcntl.ioctl, f, FSGETXATTR, bytes(28)))
 
 
-def creat32(path):
-    """creat(path, 0o666) through the system calls of i386."""
+def append(flags):
+    with open(os.open("kept", os.O_WRONLY | os.O_APPEND), "wb", 0) as f:
+        return fcntl.fcntl(f, fcntl.F_SETFL, flags), fcntl.lockf(f, fcntl.LOCK_EX), os.pwrite(f.fileno(), b"+", 0)
+
+
+# The reader opens the file before or after it is protected, and stays while the protection ends.
+for flag, early in itertools.product("ia", (False, True)):
+    there("printf old >kept"), os.mknod("other")
+    reader = early and open("kept", "rb", 0)
+    there(f"chattr +{flag} kept")
+    with reader or open("kept", "rb", 0) as reader:
+        print("protected", flag, [tried(os.open, "kept", how) for how in (os.O_WRONLY, os.O_RDWR, os.O_TRUNC)], tried(append, os.O_APPEND),
+              tried(append, 0), tried(os.truncate, "kept", 1), tried(os.chmod, "kept", 0), tried(os.unlink, "kept"), tried(os.link, "kept", "second"),
+              tried(os.rename, "other", "kept"), tried(os.rename, "kept", "other"), tried(os.setxattr, "kept", "user.k", b""), reader.read())
+        there(f"chattr -{flag} kept")
+        print("unprotected", tried(os.truncate, "kept", 2), tried(append, 0), os.pread(reader.fileno(), 9, 0), os.unlink("kept"), os.unlink("other"))
+    subprocess.check_call(["chattr", "+" + flag, "dir"])
+    print("protected directory", tried(os.mknod, f"dir/{early}"), tried(os.rmdir, "dir/below"), subprocess.call(["chattr", "-" + flag, "dir"]))
+
+
+def call32(number, *args):
+    """A system call of i386. Arguments of type bytes are passed by address. It returns the result, and the memory of the last argument."""
     page = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE | 0x40, 7)  # MAP_32BIT
     at = ctypes.addressof(ctypes.c_char.from_buffer(page))
-    # push rbx; mov eax, 8; mov ebx, path; mov ecx, mode; int 0x80; pop rbx; ret
-    page.write(struct.pack("<BBIBIBI4s", 0x53, 0xb8, 8, 0xbb, at + 20, 0xb9, 0o666, b"\xcd\x80\x5b\xc3") + path)
-    ctypes.CFUNCTYPE(None)(at)()
+    page.write(struct.pack("<BBI", 0x53, 0xb8, number))  # push rbx; mov eax, number
+    for mov, offset, arg in zip((0xbb, 0xb9, 0xba), (1024, 2048, 3072), args):  # ebx, ecx, edx
+        if isinstance(arg, bytes):
+            page[offset:offset + len(arg)], arg = arg, at + offset
+        page.write(struct.pack("<BI", mov, arg))
+    page.write(b"\xcd\x80\x5b\xc3")  # int 0x80; pop rbx; ret
+    return ctypes.CFUNCTYPE(ctypes.c_int)(at)(), page[offset:offset + 88]
+
+
+def calls32():
+    call32(8, b"dir/i386", 0o666)  # creat
+    for layout, call in ("<3I24x2I20xI", (99, b".")), ("<3I24x2I20xI", (100, fd)), ("<2IQ40x2I20xI", (268, b".", 84)), ("<2IQ40x2I20xI", (269, fd, 84)):
+        result, memory = call32(*call, b"\1" * 88)
+        magic, size, blocks, *rest = struct.unpack_from(layout, memory)
+        print("statfs of i386", result, hex(magic), size, blocks == os.statvfs(".").f_blocks, rest, flush=True)
 
 
 os.setxattr("dir", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pack("HHi", t, 7, -1) for t in (1, 4, 32)))
 umask = os.umask(0o77)
 libc.syscall(437, -100, b"dir/openat2", struct.pack("3Q", os.O_CREAT, 0o666, 0), ctypes.c_long(24))
 socket.socket(socket.AF_UNIX).bind("dir/bind")
-os.waitpid(os.fork() or creat32(b"dir/i386") or os._exit(0), 0)  # the kernel may lack these calls
+sys.stdout.flush()
+os.waitpid(os.fork() or calls32() or os._exit(0), 0)  # the kernel may lack these calls
 os.umask(umask)
 print("default acl", [tried(lambda: oct(os.stat("dir/" + name).st_mode)) for name in ("openat2", "bind", "i386")])
 
