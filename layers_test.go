@@ -16,6 +16,7 @@ internal/id internal/retry internal/hostguard        # the identifiers; backoff;
 internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/proc internal/usock                         # a process in bytes; the sockets of unix(7)
 internal/api internal/call internal/config internal/expiry internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
+vproc/inject                                         # system calls in other processes
 internal/ctxnode internal/gate internal/human internal/netconf internal/special   # whose /dev a process has; catches the system calls of programs; values as text; the network of this machine; sockets and fifos of CFS
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time
@@ -57,7 +58,7 @@ service                                              # where the services of the
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
 lvs                                                  # the director of the virtual addresses
-vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
+vproc/place vproc/socket vproc/served vproc/postcopy   # where processes live; the state of a socket; a file of another node; memory that comes later
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm

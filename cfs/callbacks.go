@@ -22,6 +22,7 @@ func (r *Root) Register(s *api.Server) {
 		api.Answers(func(ctx context.Context, _ struct{}) (api.CFSStatus, error) { return r.Role.Status(ctx, true) })))
 	s.Handle(api.MethodCFSWho, api.Limited(true, api.Answers(r.Role.Who)))
 	r.storage.Register(s)
+	r.enforcer.Register()
 	r.unmounter.Register()
 	r.flusher.Register(s)
 }
@@ -84,6 +85,16 @@ func (r *Root) Sync(ctx context.Context) error { return r.flusher.Flush(ctx, "")
 // Syncfs is Sync for the file system with the device number MAJOR:MINOR. It ignores file systems other than CFS.
 func (r *Root) Syncfs(ctx context.Context, device string) error {
 	return r.flusher.FlushDevice(ctx, device)
+}
+
+// TrackMounts is [mounts.Enforcer.Track].
+func (r *Root) TrackMounts(ctx context.Context, run func()) ([]string, error) {
+	return r.enforcer.Track(ctx, run)
+}
+
+// AwaitMounts is [mounts.Enforcer.Await].
+func (r *Root) AwaitMounts(ctx context.Context, dirs []string) error {
+	return r.enforcer.Await(ctx, dirs)
 }
 
 // Unmount handles umount2(2) by the privileged thread tid; see [mounts.Unmounter.Unmount].

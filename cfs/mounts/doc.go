@@ -5,6 +5,7 @@
 //   - Enforcer repeats each node's mounts and unmounts on all nodes, and mounts this node's Fstab lines.
 //   - Mounter mounts CFS file systems and hands local disks to the cfs daemon. With other kinds of root, NFSDisks
 //     exports the disks instead. A subprocess moves the submounts of a disk behind a gate (uncoverTree).
+//   - Enforcer.Track and Enforcer.Await make a mount wait until all nodes have it.
 //   - Unmounter and Guards make umount(2) wait until the writes of all nodes are on the disk.
 //   - Modules and LockManager load the kernel modules that mounts need.
 //

@@ -62,10 +62,14 @@ type EnforcerConfig struct {
 // Enforcer keeps the mounts of this node and the list of clusterwide mounts in agreement.
 type Enforcer struct {
 	EnforcerConfig
-	hurried chan struct{} // capacity 1; see Hurry
+	hurried  chan struct{}          // capacity 1; see Hurry
+	requests chan chan<- passResult // each starts a pass, and receives its result
+	ended    chan struct{}          // closed when Run returns
+	tracker  tracker
 
 	// Only Run uses these fields. The maps are keyed by directory.
 	table        Table
+	pass         passResult      // of the current pass
 	lines        []fstab.Mount   // this node's fstab lines
 	pending      []fstab.Mount   // lines not yet mounted since boot
 	inSync       map[string]bool // clusterwide mounts that this node has had
@@ -81,7 +85,8 @@ type Enforcer struct {
 // NewEnforcer returns an Enforcer that is ready to Run.
 func NewEnforcer(c EnforcerConfig) *Enforcer {
 	return &Enforcer{EnforcerConfig: c, hurried: make(chan struct{}, 1), inSync: map[string]bool{},
-		missing: map[string]bool{}, failed: map[string]failure{}, attempts: map[string]attempt{}}
+		missing: map[string]bool{}, failed: map[string]failure{}, attempts: map[string]attempt{},
+		requests: make(chan chan<- passResult), ended: make(chan struct{})}
 }
 
 // Run repeats the mounts of other nodes and publishes this node's mounts until ctx ends. Call it once, after user
@@ -89,6 +94,7 @@ func NewEnforcer(c EnforcerConfig) *Enforcer {
 func (e *Enforcer) Run(ctx context.Context) {
 	defer func() {
 		_ = e.table.Close()
+		close(e.ended)
 		if err := e.NFS.stop(); err != nil {
 			e.Log.Warn("cannot stop the NFS server for this node's disks", "op", "mounts", "err", err)
 		}
@@ -102,6 +108,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	var slowDown <-chan time.Time
+	var requester chan<- passResult
 	for {
 		var err error
 		if e.table.File == nil {
@@ -114,7 +121,12 @@ func (e *Enforcer) Run(ctx context.Context) {
 			return
 		}
 		e.setStatus(err, e.failed)
+		if requester != nil {
+			requester <- e.pass
+			requester = nil
+		}
 		select {
+		case requester = <-e.requests:
 		case <-ctx.Done():
 			return
 		case <-e.hurried:
@@ -135,6 +147,7 @@ type failure struct {
 
 // reconcile makes one pass: it compares the local and clusterwide mounts and acts on the differences.
 func (e *Enforcer) reconcile(ctx context.Context) error {
+	e.pass.busy = slices.Collect(maps.Keys(e.attempts))
 	for dir := range e.attempts {
 		e.collect(dir, time.Millisecond)
 	}
@@ -152,12 +165,15 @@ func (e *Enforcer) reconcile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	e.pass.all, e.pass.revision = all, revision
 	if err := CheckRootUnchanged(mounted, root); err != nil {
 		return err
 	}
 	_, markErr := os.Stat(keeper.EndMark)
 	leaving := e.Cluster.Leaving() || markErr == nil
+	undecided := e.tracker.undecided(mounted) // before LocalDirs, which has the marks of finished commands
 	disks := diskPass{Enforcer: e, mounted: mounted, planned: planned, all: all, local: LocalDirs(e.lines)}
+	disks.postpone(undecided)
 	var served []api.MountInfo
 	if Root(mounted).Kind != api.KindCFS {
 		served, disks.err = e.NFS.serve(ctx, mounted, root, e.lines)
@@ -195,6 +211,9 @@ func (e *Enforcer) publish(ctx context.Context, p changes, disks *diskPass, revi
 	share, withdraw := slices.Concat(p.share, disks.share), slices.Concat(p.withdraw, disks.withdraw)
 	if len(share)+len(withdraw) == 0 {
 		return nil
+	}
+	for _, m := range share {
+		e.pass.busy = append(e.pass.busy, m.Dir)
 	}
 	now := slices.DeleteFunc(slices.Clone(disks.all), func(m api.MountInfo) bool {
 		return catalog.HasDir(withdraw, m.Dir)
@@ -246,6 +265,7 @@ func (e *Enforcer) try(m api.MountInfo, inSync bool, change func() error) {
 		}
 		done := make(chan error, 1)
 		e.attempts[m.Dir] = attempt{inSync, done}
+		e.pass.busy = append(e.pass.busy, m.Dir)
 		// Nothing waits for this goroutine, because a mount can block forever on an absent server.
 		go func() { done <- change() }()
 	}

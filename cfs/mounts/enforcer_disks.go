@@ -41,6 +41,15 @@ func (l *diskPass) attempting(dir string) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Keys(l.attempts)), AtOrAbove(dir))
 }
 
+// postpone treats the mounts at dirs as local in this pass, unless sharing them has begun.
+func (l *diskPass) postpone(dirs []string) {
+	for _, dir := range dirs {
+		if !catalog.HasDir(l.all, dir) && !l.attempting(dir) && Top(l.mounted, dir).Kind != api.KindCFS {
+			l.local, l.pass.busy = append(l.local, dir), append(l.pass.busy, dir)
+		}
+	}
+}
+
 // reconcileLocal serves this node's disks, and stops serving those that were unmounted here.
 func (l *diskPass) reconcileLocal(ctx context.Context) {
 	self := l.Cluster.Self()

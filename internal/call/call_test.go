@@ -233,7 +233,7 @@ func TestManualListsCalls(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guarantees.md")
 	testkit.Must(t, err)
 	table := regexp.MustCompile(`(?s)\| Calls \| Intercepted .*?\n\n`).FindString(string(page))
-	for _, c := range slices.Concat(Table(), IPC(), Syncs(), Unmounts()) {
+	for _, c := range slices.Concat(Table(), IPC(), Syncs(), Mounts(), Unmounts()) {
 		if strings.HasPrefix(c.Name, "sched_") {
 			c.Name = "sched_*"
 		}

@@ -209,6 +209,13 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		for _, command := range c.Commands {
 			p.test(jeq, command, notify)
 		}
+	case call.FileSystem:
+		p.begin(3)
+		p.and(unix.MS_MGC_MSK)
+		p.test(jeq, unix.MS_MGC_VAL, notify) // this obsolete mark overlaps the flags of propagation
+		p.load(3)
+		p.and(unix.MS_BIND | unix.MS_SHARED | unix.MS_PRIVATE | unix.MS_SLAVE | unix.MS_UNBINDABLE)
+		p.test(jeq, 0, notify)
 	case call.Queue:
 		p.begin(0)
 		p.testNot(jge, call.FirstQueue, allow)

@@ -25,7 +25,7 @@ func newRows() rows {
 			r.ipc[int32(call.Base32+c.I386)] = true
 		}
 	}
-	for _, c := range slices.Concat(call.Table(), call.Syncs(), call.Unmounts()) {
+	for _, c := range slices.Concat(call.Table(), call.Syncs(), call.Mounts(), call.Unmounts()) {
 		if c.X64 >= 0 {
 			r.x64[int32(c.X64)] = &c
 		}

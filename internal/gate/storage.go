@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,6 +28,11 @@ type Storage interface {
 	Syncfs(ctx context.Context, device string) error
 	// Unmount is called only for an unconfined thread with CAP_SYS_ADMIN in the node's user namespace.
 	Unmount(ctx context.Context, tid int, path string, flags int) (done bool, err error)
+	// TrackMounts calls run, and returns the directories of the mounts that appeared meanwhile and may be shared.
+	// It does nothing on a node that shares no mounts.
+	TrackMounts(ctx context.Context, run func()) (dirs []string, err error)
+	// AwaitMounts waits until the other nodes have those of the mounts that are shared.
+	AwaitMounts(ctx context.Context, dirs []string) error
 }
 
 // storageCalls returns the calls that a new filter catches for Storage. A caught call can fail with EINTR, so none is
@@ -36,12 +42,12 @@ func storageCalls() []call.Call {
 		return nil
 	}
 	if _, err := os.Stat(keeper.SyncHookMark); err == nil {
-		return call.Unmounts()
+		return slices.Concat(call.Mounts(), call.Unmounts())
 	}
-	return append(call.Unmounts(), call.Syncs()...)
+	return slices.Concat(call.Mounts(), call.Unmounts(), call.Syncs())
 }
 
-// aboutStorage reports whether a row is one of call.Syncs or call.Unmounts.
+// aboutStorage reports whether a row is one of call.Syncs, call.Mounts or call.Unmounts.
 func aboutStorage(row *call.Call) bool { return row.Nr == call.None }
 
 // store handles such a call. It returns false if the call is left to the next daemon.
@@ -56,18 +62,20 @@ func (c *caught) store(row *call.Call, again bool) bool {
 		return true
 	}
 	defer c.g.users.Give(who.UID)
-	ctx, cancel := context.WithCancel(c.g.ctx)
-	var watcher sync.WaitGroup
-	watcher.Go(func() {
-		for range retry.Until(ctx, callerPoll, callerPoll) {
-			if errors.Is(c.valid(), unix.ENOENT) {
-				cancel()
-			}
-		}
+	if row.Name == call.NameMount || row.Name == call.NameFsconfig {
+		return c.mount(row, who)
+	}
+	var done bool
+	waiting := func() bool { return !errors.Is(c.valid(), unix.ENOENT) }
+	err = whileWanted(c.g.ctx, waiting, func(ctx context.Context) (err error) {
+		done, err = c.askStorage(ctx, row, who)
+		return err
 	})
-	done, err := c.askStorage(ctx, row, who)
-	cancel()
-	watcher.Wait()
+	return c.finish(done, err)
+}
+
+// finish answers a call with the result of Storage. It returns false if the call is left to the next daemon.
+func (c *caught) finish(done bool, err error) bool {
 	switch e := unix.EIO; {
 	case err != nil && c.g.ctx.Err() != nil:
 		return false
@@ -80,6 +88,27 @@ func (c *caught) store(row *call.Call, again bool) bool {
 		c.goOn()
 	}
 	return true
+}
+
+// whileWanted calls f, and cancels it when wanted returns false.
+func whileWanted(ctx context.Context, wanted func() bool, f func(context.Context) error) error {
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watcher.Go(func() {
+		for range retry.Until(ctx, callerPoll, callerPoll) {
+			if !wanted() {
+				cancel()
+			}
+		}
+	})
+	return f(ctx)
+}
+
+// mayMount reports whether a thread is unconfined and has CAP_SYS_ADMIN in the node's user namespace.
+func (who identity) mayMount() bool {
+	return !who.nested && who.by == free && who.Caps&(1<<unix.CAP_SYS_ADMIN) != 0
 }
 
 // askStorage decodes the arguments and calls Storage. It leaves invalid arguments for the kernel to report.
@@ -98,7 +127,7 @@ func (c *caught) askStorage(ctx context.Context, row *call.Call, who identity) (
 	case call.NameUmount:
 		args[1] = 0
 	}
-	if who.nested || who.by != free || who.Caps&(1<<unix.CAP_SYS_ADMIN) == 0 {
+	if !who.mayMount() {
 		return false, nil
 	}
 	if path, ok := readPath(&taskMemory{tid: tid}, args[0]); ok && c.valid() == nil {

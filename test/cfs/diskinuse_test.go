@@ -33,7 +33,7 @@ mkdir -p $(seq -f /run/a/many/%g 200); cp /bin/sleep /run/a; echo inner >/run/a/
 	}
 
 	c.Subtest("entered while the server starts", func(c *harness.Cluster) {
-		pid := c.Script(2, `mount /dev/a /srv/a
+		pid := c.Script(2, `mount /dev/a /srv/a &
 until set -- `+cfsd.Dir+`/*.disk; [ -e $1 ]; do :; done; cd /srv/a; sleep 600 >/dev/null 2>&1 & echo $!`)
 		if c.Script(2, "stat -fc %T /proc/"+pid+"/cwd/") == "ext2/ext3" { // a stalled shell arrives on CFS
 			expectLocal(c)
@@ -42,7 +42,7 @@ until set -- `+cfsd.Dir+`/*.disk; [ -e $1 ]; do :; done; cd /srv/a; sleep 600 >/
 	})
 	// Many submounts lengthen the time between the arrival of CFS and the removal of the direct mount.
 	const untilReplacing = `mount -r /dev/a /srv/a; mount -r /dev/b /srv/a/b
-for d in /srv/a/many/*; do mount -t tmpfs many $d; done; mount -o remount,rw /srv/a
+for d in /srv/a/many/*; do mount -t tmpfs many $d; done; mount -o remount,rw /srv/a &
 until grep -q ' /srv/a fuse' /proc/self/mounts; do :; done
 `
 	const removeMany = "umount /srv/a/many/*; mount -o remount,rw /srv/a/b; "
