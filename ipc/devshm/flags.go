@@ -43,13 +43,15 @@ func (s *Server) serveFlags(r *Request) ([]byte, error) {
 		unix.FS_IOC_SETFLAGS: immutable | appendOnly,
 		setXflags:            0x08 | 0x10, // FS_XFLAG_IMMUTABLE, FS_XFLAG_APPEND
 	}[r.GetFlags()]
-	if !known {
+	arg := make([]byte, xflagsSize)
+	copy(arg, r.GetData())
+	protects := binary.NativeEndian.Uint32(arg)&protecting != 0
+	if !known || protects && r.GetNode() == fuse.Root && len(s.host.Others()) > 0 { // each node has its own root
 		return nil, unix.EOPNOTSUPP
 	}
 	s.sharing.RLock()
 	defer s.sharing.RUnlock()
-	arg := make([]byte, xflagsSize)
-	if copy(arg, r.GetData()); binary.NativeEndian.Uint32(arg)&protecting != 0 && s.hasObject(r.GetNode()) {
+	if protects && s.hasObject(r.GetNode()) {
 		return nil, unix.EBUSY
 	}
 	err := s.tmpfs.with(r.GetNode(), func(fd int) (err error) {

@@ -17,6 +17,9 @@ func TestDevShm(t *testing.T) {
 	c.Subtest("locks of services", shmServiceLocks)
 	c.Subtest("a lock holder stays", shmLockHolderStays)
 	c.Subtest("like tmpfs", func(c *harness.Cluster) { asOnLinux(c, "shmtmpfs.py") })
+	c.Subtest("flags of the root", func(c *harness.Cluster) {
+		c.Expect(nil, "! chattr +i /dev/shm 2>&1", "not supported")
+	})
 	c.Subtest("differential", shmDifferential)
 	c.Subtest("pjdfstest", shmPjdfstest)
 	c.Subtest("one name", func(c *harness.Cluster) {
