@@ -93,7 +93,7 @@ func (r *Root) TrackMounts(ctx context.Context, run func()) ([]string, error) {
 }
 
 // AwaitMounts is [mounts.Enforcer.Await].
-func (r *Root) AwaitMounts(ctx context.Context, dirs []string) error {
+func (r *Root) AwaitMounts(ctx context.Context, dirs []string) (warnings []string, err error) {
 	return r.enforcer.Await(ctx, dirs)
 }
 

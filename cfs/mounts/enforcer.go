@@ -122,6 +122,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 		}
 		e.setStatus(err, e.failed)
 		if requester != nil {
+			e.pass.failed = maps.Clone(e.failed)
 			requester <- e.pass
 			requester = nil
 		}
@@ -147,7 +148,7 @@ type failure struct {
 
 // reconcile makes one pass: it compares the local and clusterwide mounts and acts on the differences.
 func (e *Enforcer) reconcile(ctx context.Context) error {
-	e.pass.busy = slices.Collect(maps.Keys(e.attempts))
+	e.pass.busy, e.pass.conflicts = slices.Collect(maps.Keys(e.attempts)), map[string]error{}
 	for dir := range e.attempts {
 		e.collect(dir, time.Millisecond)
 	}
@@ -165,7 +166,7 @@ func (e *Enforcer) reconcile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.pass.all, e.pass.revision = all, revision
+	e.pass.mounted, e.pass.all, e.pass.revision = mounted, all, revision
 	if err := CheckRootUnchanged(mounted, root); err != nil {
 		return err
 	}

@@ -3,6 +3,8 @@ package mounts
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 )
 
@@ -28,9 +31,12 @@ type awaitedMounts struct {
 
 // passResult describes one pass of the Enforcer.
 type passResult struct {
-	all      []api.MountInfo // the clusterwide mounts at its start
-	revision uint64          // of all
-	busy     []string        // directories that need another pass
+	mounted   []proc.Mount
+	all       []api.MountInfo  // the clusterwide mounts at its start
+	revision  uint64           // of all
+	busy      []string         // directories that need another pass
+	conflicts map[string]error // by directory
+	failed    map[string]failure
 }
 
 // settles reports whether the pass has found nothing to do for some mounts, or for those above them.
@@ -62,14 +68,30 @@ func (e *Enforcer) Track(ctx context.Context, run func()) (dirs []string, err er
 }
 
 // Await waits until each node has this node's new mounts at dirs, or has failed to mount them, which Status reports.
-// It asks no other node about a mount that stays local.
-func (e *Enforcer) Await(ctx context.Context, dirs []string) error {
+// It returns a warning for each mount that cannot be shared yet, and fails if a directory has another shared mount.
+func (e *Enforcer) Await(ctx context.Context, dirs []string) (warnings []string, _ error) {
 	pass, err := e.settle(ctx, awaitedMounts{Dirs: dirs})
-	dirs = slices.DeleteFunc(dirs, func(dir string) bool { return !catalog.HasDir(pass.all, dir) })
-	if err != nil || len(dirs) == 0 {
-		return err
+	shared := awaitedMounts{Revision: pass.revision}
+	for _, dir := range slices.Compact(slices.Sorted(slices.Values(dirs))) {
+		switch top := Top(pass.mounted, dir); {
+		case pass.conflicts[dir] != nil:
+			err = errors.Join(err, pass.conflicts[dir])
+		case pass.failed[dir].err != nil:
+			warnings = append(warnings, fmt.Sprintf("%s: %v; see `ssi status`", dir, pass.failed[dir].err))
+		case top.Kind == api.KindCFS && !top.Writable():
+			warnings = append(warnings, dir+": only this node's mount is read-only; other nodes can still write")
+		case catalog.HasDir(pass.all, dir):
+			shared.Dirs = append(shared.Dirs, dir)
+		}
 	}
-	request, err := json.Marshal(awaitedMounts{dirs, pass.revision})
+	if len(shared.Dirs) > 0 {
+		err = errors.Join(err, e.awaitPeers(ctx, shared))
+	}
+	return warnings, err
+}
+
+func (e *Enforcer) awaitPeers(ctx context.Context, a awaitedMounts) error {
+	request, err := json.Marshal(a)
 	if err != nil {
 		return err
 	}

@@ -50,6 +50,13 @@ func (l *diskPass) postpone(dirs []string) {
 	}
 }
 
+// conflict reports that this node has another disk at the directory of a clusterwide mount.
+func (l *diskPass) conflict(with api.MountInfo) {
+	err := fmt.Errorf("%s: cannot share this disk, because node %d already shares a mount at that directory; "+
+		"unmount the disk", with.Dir, with.Node)
+	l.pass.conflicts[with.Dir], l.err = err, errors.Join(l.err, err)
+}
+
 // reconcileLocal serves this node's disks, and stops serving those that were unmounted here.
 func (l *diskPass) reconcileLocal(ctx context.Context) {
 	self := l.Cluster.Self()
@@ -61,11 +68,10 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 	}
 	for _, disk := range l.Mounter.Servable(l.mounted, l.local) {
 		if i := slices.IndexFunc(l.all, func(m api.MountInfo) bool {
-			return m.Dir == disk.Dir && (m.Node != self || l.awaitsMount(m))
+			return m.Dir == disk.Dir &&
+				(m.Node != self || l.awaitsMount(m) || l.displaced(m.Dir) && HasCFS(l.mounted, catalog.ToPlan(m)))
 		}); i >= 0 {
-			l.err = errors.Join(l.err, fmt.Errorf("%s: cannot share this disk, "+
-				"because node %d already shares a mount at that directory", disk.Dir,
-				l.all[i].Node))
+			l.conflict(l.all[i])
 		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) && !l.releasingBelow(disk.Dir) &&
 			!l.attempting(filepath.Dir(disk.Dir)) { // parents first
 			l.change(disk.Dir, func() error {
@@ -82,10 +88,13 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			(slices.ContainsFunc(l.changing, AtOrAbove(dir)) || slices.ContainsFunc(l.pending, LineAt(dir)))
 	}
 	for _, m := range l.Daemon.Plan().Mounts {
+		rival := slices.IndexFunc(l.all, func(o api.MountInfo) bool { return o.Dir == m.Dir && o.Source != m.Name() })
 		switch {
 		case m.Node != self:
 		case m.Dir == "/":
 			l.reconcileBinds(ctx, m)
+		case HasCFS(l.mounted, m) && rival >= 0: // two nodes have mounted a disk at the same time
+			l.conflict(l.all[rival])
 		case HasCFS(l.mounted, m):
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
@@ -94,7 +103,7 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			if !covered && l.reconcileBinds(ctx, m) && !catalog.HasDir(l.all, m.Dir) && !l.attempting(m.Dir) {
 				l.share = append(l.share, catalog.FromPlan(m))
 			}
-		case !expected(m.Dir) && !catalog.HasDir(l.all, m.Dir) && !mountedAnywhere(l.mounted, m):
+		case !expected(m.Dir) && (rival >= 0 || !catalog.HasDir(l.all, m.Dir)) && !mountedAnywhere(l.mounted, m):
 			l.err = errors.Join(l.err, l.drain(ctx, m))
 		}
 	}

@@ -48,12 +48,13 @@ func (t *tracker) add(before []proc.Mount) (end func()) {
 	}
 }
 
-// newDirs returns the directories of the mounts that may be shared, and are new or newly writable.
+// newDirs returns the directories of the mounts that may be shared, and are new or have changed between
+// read-only and writable.
 func newDirs(before, after []proc.Mount) (dirs []string) {
 	for _, m := range after {
 		shareable := canServe(m) || m.Kind == api.KindCFS || slices.Contains(networkTypes(), m.Kind)
 		if shareable && !isPerNodeDir(m.Dir) && !slices.ContainsFunc(before, func(o proc.Mount) bool {
-			return o.ID == m.ID && o.Dir == m.Dir && o.Dev == m.Dev && canServe(o) == canServe(m)
+			return o.ID == m.ID && o.Dir == m.Dir && o.Dev == m.Dev && o.Writable() == m.Writable()
 		}) {
 			dirs = append(dirs, m.Dir)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -34,7 +35,7 @@ type mountTracee struct {
 	call     int     // the number of the call at which it is held
 	stops    int     // 1 for the entry of that call, 2 for its return
 	register uintptr // has the result at that stop
-	failure  int64   // the result if this daemon ends during the wait
+	failure  int64   // the result if the wait fails or this daemon ends
 }
 
 // mountTraceeOf returns the thread to hold for a call, if there is one.
@@ -97,7 +98,7 @@ func (c *caught) traceMount(t mountTracee, tracing chan<- struct{}) error {
 	case err != nil:
 		t.setResult(t.failure)
 	case len(dirs) > 0:
-		t.hold(c.g.ctx, func(ctx context.Context) error { return c.g.storage.AwaitMounts(ctx, dirs) })
+		t.hold(c.g.ctx, c.g.storage, dirs)
 	}
 	return unix.PtraceDetach(t.tid)
 }
@@ -130,19 +131,49 @@ func (t mountTracee) runToHold(ctx context.Context) bool {
 	return false
 }
 
-// hold calls wait, and cancels it when the thread gets a fatal signal. The thread fails unless wait succeeds.
-func (t mountTracee) hold(ctx context.Context, wait func(context.Context) error) {
+// hold waits for the mounts at dirs, or for a fatal signal. The thread fails unless that wait succeeds.
+func (t mountTracee) hold(ctx context.Context, storage Storage, dirs []string) {
 	var result [8]byte
 	if _, err := unix.PtracePeekUser(t.tid, t.register, result[:]); err != nil {
 		return
 	}
 	t.setResult(t.failure)
-	err := whileWanted(ctx, func() bool { return t.fatalSignal() == 0 }, wait)
-	if signal := t.fatalSignal(); signal != 0 {
+	var messages []string
+	err := whileWanted(ctx, func() bool { return t.fatalSignal() == 0 }, func(ctx context.Context) (err error) {
+		messages, err = storage.AwaitMounts(ctx, dirs)
+		return err
+	})
+	switch signal := t.fatalSignal(); {
+	case signal != 0:
 		t.setResult(128 + int64(signal)) // exit_group(2) would discard the signal
-	} else if err == nil {
+		return
+	case err == nil:
 		t.setResult(int64(binary.NativeEndian.Uint64(result[:])))
+	default:
+		messages = append(messages, err.Error())
 	}
+	if len(messages) > 0 && t.call == exitGroupX64 && ctx.Err() == nil {
+		t.printBeforeExit("ssi: " + strings.Join(messages, "\nssi: ") + "\n")
+	}
+}
+
+// printBeforeExit has a thread at the entry of exit_group(2) write to its standard error first. The daemon's own write
+// could block, and would have the daemon's privileges.
+func (t mountTracee) printBeforeExit(text string) {
+	const redZone, writeX64, syscallLength = 128, 1, 2
+	thread := inject.Tracee(t.tid)
+	exit, err := thread.Registers()
+	write := exit
+	write.Call, write.DI, write.DX = writeX64, uint64(unix.Stderr), uint64(len(text))
+	write.SI = exit.SP - redZone - write.DX
+	if err != nil || sys.WriteMemory(t.tid, write.SI, []byte(text)) != nil || thread.SetRegisters(write) != nil {
+		return
+	}
+	// The remaining steps fail only if the thread has been killed.
+	_ = unix.PtraceSyscall(t.tid, 0)
+	_, _ = sys.AwaitStop(t.tid)
+	exit.AX, exit.IP = exitGroupX64, exit.IP-syscallLength
+	_ = thread.SetRegisters(exit)
 }
 
 // setResult has no effect on a thread that has been killed.

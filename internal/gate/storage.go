@@ -32,7 +32,7 @@ type Storage interface {
 	// It does nothing on a node that shares no mounts.
 	TrackMounts(ctx context.Context, run func()) (dirs []string, err error)
 	// AwaitMounts waits until the other nodes have those of the mounts that are shared.
-	AwaitMounts(ctx context.Context, dirs []string) error
+	AwaitMounts(ctx context.Context, dirs []string) (warnings []string, err error)
 }
 
 // storageCalls returns the calls that a new filter catches for Storage. A caught call can fail with EINTR, so none is

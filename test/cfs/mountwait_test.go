@@ -10,6 +10,7 @@ import (
 func TestMountWaitsForAllNodes(t *testing.T) {
 	c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
 	c.Script(2, "mkdir /srv/a; mknod /dev/a b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
+	c.Script(1, "onall mknod /dev/b b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
 	const write = "onnode 1 touch /srv/a/1; onnode 3 touch /srv/a/3"
 	const writeInPython = `os.system("` + write + `")`
 	// fsopen, fsconfig, fsmount and move_mount, as in util-linux 2.39, which keeps the mount open after these calls.
@@ -37,11 +38,26 @@ assert ctypes.CDLL(None).mount(b"/dev/a", b"/srv/a", b"ext4", 0, None) == 0; ` +
 	})
 	// mount(8) records the option after its system call. The lock delays that, while another mount forces a pass.
 	c.Subtest("local", func(c *harness.Cluster) {
-		c.Script(2, "mknod /dev/b b "+harness.LoopDevice(c.T, harness.EmptyDisk(c.T).Path))
 		c.ExpectEqual("the type", c.Script(2, `mkdir -p /run/mount; exec 8>/run/mount/utab.lock; flock 8
 mount -o x-ssi.local /dev/a /srv/a 8>&- & until grep -q /srv/a /proc/self/mounts; do :; done
 timeout 1 mount -n -m /dev/b /srv/b 8>&- || :; flock -u 8; wait $!
 stat -fc %T /srv/a; umount /srv/a; umount /srv/b || :`), "ext2/ext3")
+	})
+	const tried = `try() { "$@" 2>&1 && echo exit 0 || echo exit $?; }; `
+	c.Subtest("over a shared disk", func(c *harness.Cluster) {
+		for _, node := range []string{"2", "3"} {
+			c.Expect(nil, tried+"onnode 2 mount /dev/a /srv/a; try onnode "+node+" mount /dev/b /srv/a; onnode "+node+
+				" umount /srv/a; onnode 2 umount /srv/a", "^ssi: /srv/a: .*node 2 already shares.*\nexit 2\n$")
+		}
+	})
+	c.Subtest("two disks at once", func(c *harness.Cluster) {
+		c.Expect(nil, tried+`(try onnode 2 mount /dev/a /srv/a >/run/2 & try onnode 3 mount /dev/b /srv/a >/run/3; wait)
+cd /run; sort 2 3; for n in $(grep -l ssi: 2 3) $(grep -L ssi: 2 3); do onnode $n umount /srv/a; done`,
+			"^exit 0\nexit 2\nssi: /srv/a: .*already shares.*\n$")
+	})
+	c.Subtest("read-only", func(c *harness.Cluster) {
+		c.Expect(nil, tried+"onnode 2 mount /dev/a /srv/a; try onnode 2 mount -o remount,ro /srv/a; onnode 2 umount /srv/a",
+			"^ssi: /srv/a: only this node.*\nexit 0\n$")
 	})
 	// Node 3 cannot mount below a file system that never answers.
 	c.Script(3, `mkdir -p /srv/hung/a; exec 8<>/dev/fuse; sleep 600 >/dev/null 2>&1 &
