@@ -1,15 +1,19 @@
 package lab
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -39,6 +43,24 @@ func (m *machine) rooted() bool {
 		_, err = os.Stat(fmt.Sprintf("/proc/%d/root%s", l.pid, api.RootMark))
 	}
 	return err == nil
+}
+
+// rootWait is how long a command waits for its node to get the shared root, as a machine's console does.
+const rootWait = 10 * time.Second
+
+// lacksRoot waits for a node to get the shared root, and reports whether it is still running without it.
+func (l *Lab) lacksRoot(ctx context.Context, n id.Node) bool {
+	if st, err := l.Status(ctx); err != nil || !st.CFS {
+		return false
+	}
+	limited, cancel := context.WithTimeout(ctx, rootWait)
+	defer cancel()
+	for range retry.Until(limited, readyPoll, readyPoll) {
+		if root, err := l.inside(ctx, n, false); err != nil || unix.Access(root+api.RootMark, unix.F_OK) == nil {
+			return false
+		}
+	}
+	return true
 }
 
 // kill ends all processes of a node. Those that wait for its CFS may wait for each other, also when they are killed,

@@ -299,6 +299,9 @@ func (c *commands) execIn(ctx context.Context, node string, console bool, args [
 		fmt.Fprintf(c.env.Err, "lab: %v\n", plain(err))
 		return applet.StatusError(255)
 	}
+	if !console && l.lacksRoot(ctx, n) {
+		fmt.Fprintf(c.env.Err, "lab: node %d does not have the shared root yet, so the command runs outside it\n", n)
+	}
 	return c.runIn(ctx, l, n, Cmd{Args: args, Console: console}, func() {}, l.Close)
 }
 

@@ -54,6 +54,7 @@ type Status struct {
 	Nodes  []NodeStatus `json:"nodes"`
 	Faults []Fault      `json:"faults,omitempty"`
 	VM     bool         `json:"vm,omitempty"`  // the nodes are machines
+	CFS    bool         `json:"cfs,omitempty"` // the nodes share a root
 	PID    int          `json:"pid,omitempty"` // of the supervisor, in the host's numbers
 }
 

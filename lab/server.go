@@ -47,7 +47,8 @@ func (s *supervisor) server(all nodes) *api.Server {
 		return all.node(n), nil
 	}
 	srv.Handle(methodStatus, func(_ context.Context, c *api.Call) error {
-		st := Status{Name: s.opts.Name, Since: s.since, Owned: s.owned, Faults: all.faultList(), VM: s.opts.VM != nil}
+		st := Status{Name: s.opts.Name, Since: s.since, Owned: s.owned, Faults: all.faultList(), VM: s.opts.VM != nil,
+			CFS: s.opts.CFS}
 		for n := range all.count() {
 			st.Nodes = append(st.Nodes, all.node(id.Node(n+1)).status())
 		}

@@ -1,8 +1,10 @@
 package cfs_test
 
 import (
+	"strings"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -74,4 +76,13 @@ until ssi mounts | grep -q /srv/hung/a; do :; done; `+end.script+`; wait $! 2>/d
 			c.Script(2, "umount /srv/hung/a")
 		})
 	}
+}
+
+// A command on a node that has just been turned on runs in the shared root.
+func TestLabExecWaitsForRoot(t *testing.T) {
+	c := harness.StartCFS(t, 3)
+	testkit.Must(t, c.Crash(t.Context(), 3))
+	testkit.Must(t, c.StartNode(t.Context(), 3))
+	got := harness.HostScript(t, "/", harness.Binary()+" lab --name "+c.Name+" exec 3 stat -fc %T / 2>&1")
+	c.ExpectEqual("the type of the root", strings.TrimSpace(got), "fuseblk")
 }
