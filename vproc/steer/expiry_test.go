@@ -32,3 +32,14 @@ func TestRouteExpiry(t *testing.T) {
 		}
 	}
 }
+
+// A migration can commit after its source was declared dead. The target has then discarded the socket.
+func TestRouteExpiryAfterOwnDeath(t *testing.T) {
+	s, r := New(Config{}), &route{moving: true}
+	s.addRoute(flow{}, r)
+	s.DeclaredDead()
+	r.moving, r.since = false, time.Now()
+	if !s.expired(r, r.since, r.since.Add(time.Minute)) {
+		t.Error("the route has not expired after a minute")
+	}
+}

@@ -86,6 +86,7 @@ func (s *Steering) NodeDown(n id.Node) {
 func (s *Steering) DeclaredDead() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.deaths[0] = time.Now() // for the sockets that are migrating, which reset leaves
 	s.reset(func(*route) bool { return true })
 }
 
