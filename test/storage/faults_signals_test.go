@@ -6,11 +6,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/proc"
 )
 
 // signalDaemons signals the daemons of node n whose names match a pattern, and reports whether there were any. It works
@@ -33,11 +35,23 @@ func (c *faultRun) signalDaemons(n id.Node, pattern string, signal unix.Signal) 
 		if ns, _ := os.Readlink(dir + "/ns/net"); ns != node {
 			continue
 		}
-		parent := parentOf.FindStringSubmatch(read(dir + "/status"))
+		status := read(dir + "/status")
+		if hasUserPID(status) {
+			continue
+		}
+		parent := parentOf.FindStringSubmatch(status)
 		if parent != nil && isInit.MatchString(read("/proc/"+parent[1]+"/status")) && name.MatchString(read(dir+"/cmdline")) {
 			pid, _ := strconv.Atoi(filepath.Base(dir))
 			sent = unix.Kill(pid, signal) == nil || sent
 		}
 	}
 	return sent
+}
+
+// hasUserPID reports whether the status file of a process shows a PID from a node's range. Until a new command has
+// called execve, only that tells it from the spawn daemon. If it were stopped then, nothing would continue it.
+func hasUserPID(status string) bool {
+	pids := string(proc.Field([]byte(status), "NSpid"))
+	pid, _ := strconv.Atoi(pids[strings.LastIndex(pids, "\t")+1:])
+	return pid >= 1<<id.PIDShift
 }
