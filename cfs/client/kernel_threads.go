@@ -52,6 +52,22 @@ func (s kernelStack) has(symbols ...string) bool {
 	return slices.ContainsFunc(symbols, func(symbol string) bool { return bytes.Contains(s, []byte(symbol)) })
 }
 
+// changesFile reports whether the thread may be changing a FUSE file under its inode lock.
+func (s kernelStack) changesFile(runnable bool) bool {
+	return s.has(fuseSymbols) && s.has("write", "setattr", "fallocate", "fuse_link") && !s.has("fuse_dev_") &&
+		(runnable || !s.awaitsInodeLock())
+}
+
+// awaitsInodeLock reports whether a sleeping thread waits for the inode lock of the file that it is to write. The
+// kernel omits the scheduler's functions (stack_trace_save_tsk in kernel/stacktrace.c), which include down_write, so
+// the first frame is the function that takes the lock. Any other sleep of these functions is in a callee.
+func (s kernelStack) awaitsInodeLock() bool {
+	line, _, _ := bytes.Cut(s, []byte("\n"))
+	first := kernelStack(line)
+	return !s.has("backing_file") && (first.has("down_write") ||
+		first.has(fuseSymbols) && first.has("dio_lock", "write_iter", "splice_write", "file_fallocate"))
+}
+
 func (c *Client) readStack(tid uint32) (kernelStack, error) {
 	return sys.ReadProcess(c.proc, int(tid), "stack", make([]byte, 4096))
 }

@@ -150,8 +150,8 @@ func (c *Client) callEnded(n *inode) bool {
 // locksByName reports whether the caller of a request holds the inode lock of a file whose names it changes.
 func (q *request) locksByName(n *inode) bool {
 	resolvesToFile := func(dir uint64, name string) bool {
-		d := q.inodes[dir]
-		return d != nil && d.dir != nil && !d.dir.closed() && d.dir.names[name] == dentry{n.handle, true}
+		p := operand{dir: q.inodes[dir], name: name}
+		return p.dir != nil && p.dir.dir != nil && !p.stale() && p.dir.dir.names[name] == dentry{n.handle, true}
 	}
 	switch q.Op {
 	case fuse.Link:
@@ -177,8 +177,7 @@ func (c *Client) notChangingFile(tid uint32) bool {
 	case len(stack) == 0: // a zombie, or it has run for a tick without a request
 		return !after.runnable || after != before
 	}
-	return !stack.has(fuseSymbols) || !stack.has("write", "setattr", "fallocate", "fuse_link") ||
-		stack.has("down_write")
+	return !stack.changesFile(before.runnable)
 }
 
 // waitingFaults returns the reads into the page cache that have waited for a token for at least the given time.
