@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -117,5 +118,29 @@ func TestRacingDirectoryMoves(t *testing.T) {
 	}
 	if t.Logf("%d of %d renames returned ESTALE", stale.Load(), workers*renames); stale.Load() > workers*renames/50 {
 		t.Error("want at most 2%")
+	}
+}
+
+// Replaying a move for inotify takes the directory back to its old parent for a moment. Lookups wait for its return.
+func TestLookupDuringReplayedMove(t *testing.T) {
+	c := Start(t, Options{})
+	shellOn(t, c, 2, "mkdir -p p/d q")
+	const moveEvents = 5 * unix.SizeofInotifyEvent // IN_MOVE_SELF, and two events with a name
+	parents := [2]string{"/p", "/q"}
+	s := newSpectator(0)
+	defer s.close()
+	if !s.watch(c.Dir(2)+"/p") || !s.watch(c.Dir(2)+"/q") || !s.watch(c.Dir(2)+"/p/d") {
+		t.Fatal("cannot watch the directories")
+	}
+	for i := range 200 {
+		c.Alive()
+		from, to := parents[i%2]+"/d", parents[1-i%2]+"/d"
+		testkit.Must(t, os.Rename(c.Dir(1)+from, c.Dir(1)+to))
+		for began, queued := time.Now(), 0; queued < moveEvents; queued, _ = unix.IoctlGetInt(int(s), unix.TIOCINQ) {
+			if err := unix.Access(c.Dir(2)+to, unix.F_OK); err != nil || time.Since(began) > testkit.Patience/2 {
+				t.Fatalf("move %d has caused %d bytes of events, want %d; access: %v", i, queued, moveEvents, err)
+			}
+		}
+		testkit.Must(t, errorOf(unix.Read(int(s), make([]byte, page))))
 	}
 }

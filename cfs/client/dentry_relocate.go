@@ -152,6 +152,26 @@ func (c *Client) lookupComponent(d *inode, step rpc.Entry, moving []*inode) bool
 	return true
 }
 
+// holdLookups closes the barriers through which programs reach the directories that a replay is about to move, because
+// their lookups would move them back. The repairs wait for lockRelocation, which the caller holds.
+func (c *Client) holdLookups(names []replayName) {
+	var parents []*inode
+	moves := false
+	for _, at := range names {
+		d, target := c.inodes[at.dir], c.replayTargets[at]
+		parents = append(parents, d)
+		moves = moves || d != nil && c.cachedDirAt(d, at.name) != nil
+		if target.inode != nil && target.isDir {
+			moves, parents = true, append(parents, target.inode.parent)
+		}
+	}
+	for _, d := range parents {
+		if moves && d != nil {
+			c.markStale(d, ".", dirMoved)
+		}
+	}
+}
+
 // protectDirs prepares names for an inotify replay, which invalidates whatever the kernel caches under them. It moves
 // unrelated directories out of the way, and the replay moves its own directories to these names. restore moves all of
 // them back.
@@ -160,6 +180,7 @@ func (c *Client) protectDirs(names []replayName) (restore func()) {
 		return func() {}
 	}
 	unlock := c.lockRelocation()
+	c.holdLookups(names)
 	var moved []*inode
 	for _, at := range names {
 		target := c.replayTargets[at].inode

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -158,11 +159,21 @@ func (c *Client) replayEvent(e *rpc.Request) {
 	case rpc.Rename:
 		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, 0),
 			c.addReplayTarget(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
-			func(dirs []int) {
-				_ = unix.Renameat2(dirs[0], e.Name, dirs[1], e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE))
-			})
+			func(dirs []int) { c.replayRename(e, dirs[0], dirs[1]) })
 	default:
 		c.replayInodeEvent(e)
+	}
+}
+
+// replayRename replays a rename between two open directories. It fails with ESTALE if a lookup that was already running
+// has moved a directory back. The caller must not hold Client.mu.
+func (c *Client) replayRename(e *rpc.Request, from, to int) {
+	for range maxRelocations {
+		if !errors.Is(unix.Renameat2(from, e.Name, to, e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE)), unix.ESTALE) {
+			return
+		}
+		c.forceLookup(from, e.Name)
+		c.forceLookup(to, e.ToName)
 	}
 }
 

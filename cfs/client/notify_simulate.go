@@ -46,9 +46,6 @@ func (c *Client) addReplayTarget(dir rpc.Handle, name string, file rpc.Handle, i
 	p := replayTarget{isDir: rpc.Type(file) == unix.S_IFDIR, links: uint32(links)}
 	if n := c.handles[file]; n != nil && n.id != 0 && n.hasAttr() && (inUse || c.watches.inodes[n.id]) {
 		p.inode = n
-		if p.isDir {
-			n.parent = nil // the kernel moves the directory to this name
-		}
 	}
 	c.replayTargets[at] = p
 	return at
@@ -70,6 +67,9 @@ func (q *request) simulate(n *inode) unix.Errno {
 		case !exists || q.GID != replayGID:
 			return unix.ENOENT
 		case p.inode != nil && p.inode.id != 0:
+			if p.isDir {
+				p.inode.parent = nil // the kernel moves the directory to this name
+			}
 			e := q.entry(p.inode)
 			q.awaitUnlinker(p.inode)
 			e.EntryTTL, e.Attr.Size = 0, q.unchangedSize(p.inode)
