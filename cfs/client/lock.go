@@ -104,6 +104,7 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 	note := func(l lock.Lock) {
 		q.locks.Force(n.handle, l)
 		q.saveLocks(n)
+		q.noteUnlocked(n)
 	}
 	// Forget a lock before releasing it: the server may grant it to another node at once, so it must not be reclaimed.
 	// flock(2) releases a lock before it requests another type.
@@ -148,6 +149,9 @@ func (c *Client) cancelLockWait(r *rpc.Request) {
 // unlock releases an owner's locks on a file. The owner stays registered with each open file through which it is
 // waiting for a lock, or requests one meanwhile.
 func (q *request) unlock(n *inode, owner lockOwner) unix.Errno {
+	if e := q.abandonUpdate(n, owner); e == errStopped || e == errRestart {
+		return e
+	}
 	locked := false // includes requested locks, which may be granted after the caller was killed
 	for o := range n.lockers {
 		if slices.Contains(o.owners, owner) {

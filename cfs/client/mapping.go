@@ -34,9 +34,13 @@ type mappingState struct {
 	stored      bool   // the kernel has written pages back since the file was opened
 	noPages     bool   // a revoked open file could map the pages of newer ones, so the kernel gets none
 	damaged     bool   // stores of this node were lost; ends with the last close
+	interrupted bool   // see interruptUpdates
 
 	mutexWaiter *futex.Waiter // waits for a mutex that the current revocation is to recover
 }
+
+// unusable reports whether requests for a file fail because of lost stores.
+func (n *inode) unusable() bool { return n.damaged || n.noPages || n.traits&rpc.Damaged != 0 }
 
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
 func (q *request) beforeWritablePages(n *inode, size uint64) unix.Errno {
@@ -126,7 +130,7 @@ func (c *Client) recordMapping(n *inode) {
 
 // endMapping is called after an open file was released.
 func (c *Client) endMapping(n *inode) {
-	if n.mappers == 0 {
+	if c.noteUnlocked(n); n.mappers == 0 {
 		if n.markedDirty && c.features.Has(rpc.Sharing) {
 			c.sendBatched(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
 		}

@@ -75,6 +75,9 @@ func (c *Client) handle(r *fuse.Request) {
 		}
 		e = unix.ENOTCONN
 	}
+	if e == unix.EIO {
+		q.interruptUpdates()
+	}
 	r.Error(e) // does nothing if a reply was already sent
 	for _, ch := range q.recorded {
 		ch.held = false

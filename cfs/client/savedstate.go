@@ -55,6 +55,7 @@ const (
 	savedDamaged
 	savedNoPages
 	savedUnpaged // inverted, because e6d5524d does not save it
+	savedInterrupted
 )
 
 type savedSession struct {
@@ -189,6 +190,7 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 		n.kernelAttr, n.hasPages = n.token != token.None, n.token != token.None
 		n.padded, n.damaged = n.hasPages, bits&savedDamaged != 0
 		n.paged, n.noPages = bits&savedUnpaged == 0, bits&savedNoPages != 0
+		n.interrupted = bits&savedInterrupted != 0
 		if n.dir != nil {
 			n.dir.listed = true
 		}
@@ -276,6 +278,9 @@ func (c *Client) saveInode(n *inode) {
 	}
 	if n.noPages {
 		value[1] |= savedNoPages
+	}
+	if n.interrupted {
+		value[1] |= savedInterrupted
 	}
 	if !n.paged {
 		value[1] |= savedUnpaged

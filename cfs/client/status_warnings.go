@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"ssi/cfs/rpc"
 	"ssi/internal/api"
 )
 
@@ -16,7 +15,7 @@ func (c *Client) Warning() *api.CFSWarning {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, o := range c.opens {
-		if n := o.inode; n.damaged || n.noPages || n.traits&rpc.Damaged != 0 {
+		if n := o.inode; n.unusable() {
 			return &api.CFSWarning{
 				Problem: fmt.Sprintf("%q (inode %d) returns EIO: a node has failed with unsent stores to its mapping",
 					n.path(), n.attr.Ino),

@@ -78,6 +78,16 @@ func (t *Table) CancelAll(node id.Node) {
 	}
 }
 
+// CancelFile ends the waits for a file, and returns the waiters.
+func (t *Table) CancelFile(file string) (cancelled []Waiter) {
+	for _, r := range slices.Clone(t.queues[file]) {
+		w := Waiter{r.lock.Node, r.tag}
+		t.Cancel(w)
+		cancelled = append(cancelled, w)
+	}
+	return cancelled
+}
+
 // Reclaim replaces all locks of a node, by force, ends its waits, and only then wakes others. A dead node has none.
 // Locks that the table already has keep their users; the others count as root's.
 func (t *Table) Reclaim(node id.Node, locks map[string][]Lock) []Waiter {

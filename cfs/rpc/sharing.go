@@ -18,7 +18,7 @@ const (
 	FindOwner
 	// Acknowledge (Offset, Length) acknowledges the event with the Tag Offset. Length is 1 for yes. It has no answer.
 	Acknowledge
-	// MarkDirty (File, Use) announces that the client's kernel may store into pages of the file.
+	// MarkDirty (File, Use, Flags) announces that the client's kernel may store into pages of the file.
 	MarkDirty
 	// MarkClean (File) ends MarkDirty: all stores have been sent. It has no answer.
 	MarkClean
@@ -30,6 +30,9 @@ const (
 	// permanently. A node answers yes if it cannot. If none does, the damage ends.
 	RevokeOpens
 )
+
+// Abandoned in the Flags of MarkDirty makes the file Damaged: a program has left an update of it incomplete.
+const Abandoned = 1
 
 // The traits of Sharing.
 const (

@@ -27,7 +27,11 @@ type mapping struct {
 	idle    bool // the client has not had the file open for writing since the last sweep
 }
 
-const mappingName = "%x-%x" // session, handle
+const (
+	mappingName = "%x-%x" // session, handle
+	// noSession owns the records for rpc.Abandoned, which are lost although their client lives.
+	noSession = 0
+)
 
 func (m *mappings) add(h rpc.Handle, session uint64, record *mapping) {
 	if m.files[h] == nil {
@@ -68,7 +72,7 @@ func (s *Server) loadMappings() (err error) {
 		var session uint64
 		var h rpc.Handle
 		if _, err := fmt.Sscanf(name, mappingName, &session, &h); err == nil {
-			s.mappings.add(h, session, &mapping{dirty: true, lost: s.sessionByID(session) == nil})
+			s.mappings.add(h, session, &mapping{dirty: true, lost: session == noSession || s.sessionByID(session) == nil})
 		}
 	}
 	return nil
@@ -99,19 +103,17 @@ func (s *Server) markDirty(l *link, r *rpc.Request) {
 	})
 }
 
-func (s *Server) recordMapping(l *link, r *rpc.Request) (_ *mapping, err error) {
+func (s *Server) recordMapping(l *link, r *rpc.Request) (*mapping, error) {
 	if s.tokens.Held(l.node, r.File) != token.Write {
 		return nil, unix.ESTALE
 	}
 	m, session := &s.mappings, l.mark.Session
+	if r.Flags&rpc.Abandoned != 0 {
+		l.uses[r.File] |= r.Use
+		return s.abandonMapping(l, r.File), s.storeMapping(r.File, noSession)
+	}
 	if m.files[r.File][session] == nil {
-		if s.state >= 0 && m.dir < 0 {
-			m.dir, err = makeDir(s.state, "mapped")
-		}
-		if s.state >= 0 && err == nil {
-			err = unix.Mknodat(m.dir, fmt.Sprintf(mappingName, session, r.File), unix.S_IFREG, 0)
-		}
-		if err != nil && !errors.Is(err, unix.EEXIST) {
+		if err := s.storeMapping(r.File, session); err != nil {
 			return nil, err
 		}
 		m.add(r.File, session, &mapping{})
@@ -119,6 +121,33 @@ func (s *Server) recordMapping(l *link, r *rpc.Request) (_ *mapping, err error) 
 	record := m.files[r.File][session]
 	record.dirty, record.idle, l.uses[r.File] = true, false, l.uses[r.File]|r.Use
 	return record, nil
+}
+
+// storeMapping creates the file for a record.
+func (s *Server) storeMapping(h rpc.Handle, session uint64) (err error) {
+	if s.state >= 0 && s.mappings.dir < 0 {
+		s.mappings.dir, err = makeDir(s.state, "mapped")
+	}
+	if s.state >= 0 && err == nil {
+		err = unix.Mknodat(s.mappings.dir, fmt.Sprintf(mappingName, session, h), unix.S_IFREG, 0)
+	}
+	if errors.Is(err, unix.EEXIST) {
+		return nil
+	}
+	return err
+}
+
+// abandonMapping makes a file damaged, and fails the requests that wait for its locks.
+func (s *Server) abandonMapping(l *link, h rpc.Handle) *mapping {
+	record := &mapping{lost: true}
+	s.mappings.add(h, noSession, record)
+	for _, w := range s.locks.CancelFile(h) {
+		s.tell(w.Node, &rpc.Reply{Kind: rpc.Answer, Tag: w.Tag, Errno: unix.EIO})
+	}
+	path, _ := s.files.path(h) // only for the message
+	s.config.Log.Warn("an update to a mapped file is incomplete; it returns EIO until its users have reopened it",
+		"op", "cfs", "export", s.config.Dir, "node", l.node, "file", path)
+	return record
 }
 
 // markClean handles MarkClean.

@@ -1,0 +1,76 @@
+package cfstest_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	. "ssi/cfs/cfstest"
+	"ssi/internal/testkit"
+)
+
+// startDamaged starts a cluster whose file "data" is damaged until release is called. Node 3 is dead.
+func startDamaged(t *testing.T) (_ *Cluster, release func()) {
+	c := Start(t, Options{Nodes: 3, FS: "ext4", Checkpoints: time.Hour})
+	testkit.WriteFile(t, c.Dir(1)+"/data", make([]byte, page), 0o644)
+	idle := openFile(t, c.Dir(2)+"/data", os.O_RDWR)
+	testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_SH))
+	copy(mapFile(t, openFile(t, c.Dir(3)+"/data", os.O_RDWR), page, readWrite), "new")
+	c.Do(PowerCut(3), Kill(Server), Run(Server), Evict(3))
+	return c, func() { testkit.Must(t, errors.Join(unix.Flock(int(idle.Fd()), unix.LOCK_UN), idle.Close())) }
+}
+
+// beginInitialization locks and changes the shared memory in the file f, as the first user of an LMDB database does.
+const beginInitialization = `lock(f, F_WRLCK); os.ftruncate(f, 8); import ctypes; libc = ctypes.CDLL(None); ` +
+	`libc.mmap.restype = ctypes.c_long; m = ctypes.c_void_p(libc.mmap(0, 8, 3, 1, f, 0)); ctypes.memset(m, 1, 4); None`
+
+// A program that finds its data damaged leaves its shared memory half initialized. The others must not use that.
+func TestAbandonedMapping(t *testing.T) {
+	for node := 1; node <= 2; node++ {
+		t.Run(fmt.Sprint("node ", node), func(t *testing.T) {
+			c, release := startDamaged(t)
+			first, waiting, late := newActor(t, c.Dir(1)), newActor(t, c.Dir(node)), newActor(t, c.Dir(node))
+			first.do(beginInitialization, "ok")
+			late.do("lock(f, F_WRLCK)", "EAGAIN")
+			first.do(`rw("data")`, "EIO")
+			c.Do(Kill(1), Run(1))
+			waiting.block("lock(f, F_RDLCK, how=F_SETLKW)")
+			release()
+			first.do("libc.munmap(m, 8); os.close(f)", "ok")
+			waiting.ends("EIO")
+			c.Do(Kill(Server), Run(Server), Evict(3))
+			late.do("lock(f, F_RDLCK, how=F_SETLKW)", "EIO")
+			for _, a := range []*actor{waiting, late} {
+				a.do("os.close(f)", "ok")
+			}
+			first.do(`f = rw("f"); rw("data"); lock(f, F_WRLCK)`, "ok")
+		})
+	}
+}
+
+// The damage does not spread if the program handles the error, is another one, or uses another directory.
+func TestUnrelatedMappings(t *testing.T) {
+	c, _ := startDamaged(t)
+	shellOn(t, c, 1, "mkdir other")
+	for _, test := range []struct {
+		dir  string
+		fail func(*actor)
+	}{
+		{"/", func(a *actor) {
+			a.do(`rw("data")`, "EIO")
+			a.do("lock(f, F_UNLCK); lock(f, F_WRLCK)", "ok")
+		}},
+		{"/", func(a *actor) { a.neighbour().do(`rw("data")`, "EIO") }},
+		{"/other", func(a *actor) { a.do(`rw("../data")`, "EIO") }},
+	} {
+		first, second := newActor(t, c.Dir(1)+test.dir), newActor(t, c.Dir(2)+test.dir)
+		first.do(beginInitialization, "ok")
+		test.fail(first)
+		first.do("libc.munmap(m, 8); os.close(f)", "ok")
+		second.do("lock(f, F_RDLCK); os.close(f)", "ok")
+	}
+}
