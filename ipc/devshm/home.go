@@ -123,8 +123,8 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	if err := s.resolve(r); err != nil {
 		return failure(err), nil
 	}
-	if s.excludeMappers(ctx, op, r.GetNode()) != nil {
-		return failure(unix.EIO), nil
+	if err := s.excludeMappers(ctx, op, r.GetNode()); err != nil {
+		return failure(s.errnoFor(op, r.GetNode(), ioError(err))), nil
 	}
 	switch node, life := r.GetNode(), s.host.Life(from); op {
 	case opShare:
@@ -298,7 +298,7 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 	default:
 		err = unix.ENOSYS
 	}
-	reply.Errno = uint32(sys.Errno(err))
+	reply.Errno = uint32(s.errnoFor(fuse.Op(r.GetOp()), node, err))
 	return reply
 }
 

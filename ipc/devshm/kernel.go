@@ -12,7 +12,6 @@ import (
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/rate"
-	"ssi/internal/sys"
 )
 
 // rootTime is how long the kernel believes the attributes of /dev/shm itself, which each path needs.
@@ -45,7 +44,7 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 		err = q.dispatch()
 	}
 	if ctx.Err() == nil { // else it is for the next role, if it has no answer
-		r.Error(sys.Errno(err))
+		r.Error(s.errnoFor(r.Op, r.Node, err))
 		answered()
 	}
 }
@@ -136,7 +135,7 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 	switch op := fuse.Op(r.GetOp()); {
 	case (op == fuse.Read || op == fuse.Write || op == fuse.Fallocate || op == fuse.Setattr || op == opShare) &&
 		s.lostLocks(r.GetNode()):
-		return nil, unix.EIO
+		return nil, ioError("this node has lost a lock on the file")
 	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link,
 		op == fuse.Setxattr, op == fuse.Removexattr, op == fuse.Create, op == fuse.Mknod, op == fuse.Mkdir,
 		op == fuse.Symlink:
@@ -151,7 +150,7 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 	case errors.Is(err, iod.ErrGone):
 		return nil, unix.ESTALE // who has used its name is told that there is none
 	case err != nil:
-		return nil, unix.EIO
+		return nil, ioError(err)
 	}
 	return reply, reply.err()
 }
@@ -315,7 +314,7 @@ func (q request) transfer() error {
 	}
 	switch {
 	case errors.Is(err, unix.ESTALE):
-		return unix.EIO
+		return ioError("the file or its home node is gone")
 	case err != nil || q.Op == fuse.Fallocate:
 	case q.Op == fuse.Read:
 		q.Data(reply.GetData())

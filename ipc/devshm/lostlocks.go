@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/cfs/holder"
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
@@ -105,11 +103,12 @@ func (q request) checkHolder() error {
 		return nil
 	}
 	if q.holds(func(uint64) bool { return !q.s.host.Serves() }) && !q.awaitCluster() || q.holds(q.s.lostLocks) {
-		return unix.EIO
+		return ioError(holder.ErrLost)
 	}
 	if holder.Listed() { // locks of CFS
-		if q.Detach(); q.s.checkLocks(q.ctx, int(q.PID), q.CallerWaits) != nil {
-			return unix.EIO
+		q.Detach()
+		if err := q.s.checkLocks(q.ctx, int(q.PID), q.CallerWaits); err != nil {
+			return ioError(err)
 		}
 	}
 	return nil

@@ -55,6 +55,7 @@ type Server struct {
 	moved    chan uint64   // directories that other nodes have moved
 	notifies chan struct{} // of capacity 1: resized has grown
 
+	failures     failureLog
 	origins      origins
 	duplicates   duplicates
 	replacements replacements
@@ -99,6 +100,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	s.replacements.queue = make(chan *replacement, maxReplacements)
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
+	s.failures.limit = rate.Bucket{Burst: failureBurst, Every: time.Second}
 	if err := s.open(); err != nil {
 		h.Log.Info("/dev/shm is not shared with other nodes", "op", "devshm", "err", err)
 		s.noGuard = err

@@ -131,7 +131,7 @@ func (q request) write(r *Request) (*Reply, error) {
 	flags, _, err := argumentOf(q.ctx, int(q.PID), map[int]int{unix.SYS_PWRITEV2: 5, pwritev2On32Bits: 5})
 	switch {
 	case err != nil:
-		return nil, unix.EIO
+		return nil, ioError(err)
 	case flags&unix.RWF_APPEND != 0:
 		r.Flags = unix.O_APPEND
 	case flags&unix.RWF_NOAPPEND != 0:
@@ -140,7 +140,7 @@ func (q request) write(r *Request) (*Reply, error) {
 	if r.GetFlags() != 0 {
 		r.Origin = q.origin
 		if q.Resent && !q.s.host.HandedOver && !q.s.repeatable(q.ctx, homeOf(q.Node), r) {
-			return nil, unix.EIO // the previous daemon may have appended the data
+			return nil, ioError("the previous daemon may have appended the data")
 		}
 	}
 	reply, err := q.do(homeOf(q.Node), r)

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -45,11 +46,22 @@ func (f *Flows) AwaitProgress() {
 	testkit.Eventually(f.c.T, "progress of "+strconv.Itoa(f.count)+" flows", func() bool {
 		show := "cd /run; cat " + strings.Join(f.jobs, " ")
 		if out := f.c.Must(2, "sh", "-c", show) + f.c.Must(3, "sh", "-c", show); out != "" {
+			f.logWarnings()
 			f.c.T.Fatalf("a flow has failed: %s", out)
 		}
 		done = strings.Fields(f.c.Must(3, "ls", "/run/flows"))
 		return len(done) == f.count
 	})
+}
+
+// logWarnings logs the last warnings of the flows' nodes, which give the cause of an EIO.
+func (f *Flows) logWarnings() {
+	const most = 5
+	for n := 2; n <= 3; n++ {
+		lines := slices.DeleteFunc(strings.Split(f.c.ConsoleLog(n), "\n"),
+			func(line string) bool { return !strings.Contains(line, "WARN") })
+		f.c.T.Logf("warnings of node %d:\n%s", n, strings.Join(lines[max(0, len(lines)-most):], "\n"))
+	}
 }
 
 // Stop ends the flows and checks their results.
