@@ -165,8 +165,8 @@ func (c *Client) replayEvent(e *rpc.Request) {
 	}
 }
 
-// replayRename replays a rename between two open directories. It fails with ESTALE if a lookup that was already running
-// has moved a directory back. The caller must not hold Client.mu.
+// replayRename replays a rename between two open directories. It fails with ESTALE if a lookup that was already
+// running has moved a directory back. The caller must not hold Client.mu.
 func (c *Client) replayRename(e *rpc.Request, from, to int) {
 	for range maxRelocations {
 		if !errors.Is(unix.Renameat2(from, e.Name, to, e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE)), unix.ESTALE) {

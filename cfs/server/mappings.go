@@ -72,7 +72,8 @@ func (s *Server) loadMappings() (err error) {
 		var session uint64
 		var h rpc.Handle
 		if _, err := fmt.Sscanf(name, mappingName, &session, &h); err == nil {
-			s.mappings.add(h, session, &mapping{dirty: true, lost: session == noSession || s.sessionByID(session) == nil})
+			s.mappings.add(h, session, &mapping{dirty: true,
+				lost: session == noSession || s.sessionByID(session) == nil})
 		}
 	}
 	return nil
