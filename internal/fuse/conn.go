@@ -161,7 +161,7 @@ func (c *Conn) buffer() []byte {
 	return buf
 }
 
-func (c *Conn) newBuffer() []byte { return make([]byte, headRoom+max(c.terms.MaxWrite, MinWrite)) }
+func (c *Conn) newBuffer() []byte { return make([]byte, c.bufferSize()) }
 
 // release takes a buffer back.
 func (c *Conn) release(buf []byte) {

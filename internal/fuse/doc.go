@@ -25,7 +25,7 @@
 // Terms.Background background requests.
 //
 // A server that is killed while one of its threads waits on its own mount cannot exit until another server takes
-// over. A server must never fork while serving. It must never send an entry notification (InvalidateEntry, Expire,
+// over. Only ServeInline tolerates a fork. A server must never send an entry notification (InvalidateEntry, Expire,
 // Deleted) from a goroutine that a request on the same directory waits for, because the kernel holds the directory
 // lock during the request. ExpireAll needs no lock. A Write with WriteCache must never wait for an Invalidate of its
 // file.

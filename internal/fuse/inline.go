@@ -31,7 +31,8 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 	defer done()
 	var wg sync.WaitGroup
 	var failure error
-	buf := c.newBuffer()
+	buf, release := c.residentBuffer()
+	defer release()
 	var read func()
 	next := func() { wg.Go(read) }
 	read = func() {
