@@ -25,8 +25,7 @@ func startDamaged(t *testing.T) (_ *Cluster, release func()) {
 }
 
 // beginInitialization locks and changes the shared memory in the file f, as the first user of an LMDB database does.
-const beginInitialization = `lock(f, F_WRLCK); os.ftruncate(f, 8); import ctypes; libc = ctypes.CDLL(None); ` +
-	`libc.mmap.restype = ctypes.c_long; m = ctypes.c_void_p(libc.mmap(0, 8, 3, 1, f, 0)); ctypes.memset(m, 1, 4); None`
+const beginInitialization = `lock(f, F_WRLCK); os.ftruncate(f, 8); import mmap; m = mmap.mmap(f, 8); m[0] = 1; None`
 
 // A program that finds its data damaged leaves its shared memory half initialized. The others must not use that.
 func TestAbandonedMapping(t *testing.T) {
@@ -40,7 +39,7 @@ func TestAbandonedMapping(t *testing.T) {
 			c.Do(Kill(1), Run(1))
 			waiting.block("lock(f, F_RDLCK, how=F_SETLKW)")
 			release()
-			first.do("libc.munmap(m, 8); os.close(f)", "ok")
+			first.do("m.close(); os.close(f)", "ok")
 			waiting.ends("EIO")
 			c.Do(Kill(Server), Run(Server), Evict(3))
 			late.do("lock(f, F_RDLCK, how=F_SETLKW)", "EIO")
@@ -70,7 +69,7 @@ func TestUnrelatedMappings(t *testing.T) {
 		first, second := newActor(t, c.Dir(1)+test.dir), newActor(t, c.Dir(2)+test.dir)
 		first.do(beginInitialization, "ok")
 		test.fail(first)
-		first.do("libc.munmap(m, 8); os.close(f)", "ok")
+		first.do("m.close(); os.close(f)", "ok")
 		second.do("lock(f, F_RDLCK); os.close(f)", "ok")
 	}
 }
