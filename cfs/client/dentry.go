@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -232,7 +233,7 @@ func (q *request) lookup(d *inode) unix.Errno {
 		return e
 	case n == nil:
 		q.recordDentry(d, q.Name, "")
-		q.Entry(&fuse.Entry{EntryTTL: forever})
+		q.Entry(&fuse.Entry{EntryTTL: q.entryTTL(d, q.Name)})
 	default:
 		q.reparent(d, q.Name, n)
 		e := q.namedEntry(d, q.Name, n)
@@ -250,8 +251,14 @@ func (c *Client) namedEntry(d *inode, name string, n *inode) *fuse.Entry {
 	c.recordDentry(d, name, n.handle)
 	n.parent, n.name = d, name
 	e := c.entry(n)
-	if _, replaying := c.replayTargets[replayName{d.id, name}]; replaying { // the replay may be about to rename it
-		e.EntryTTL = 0
-	}
+	e.EntryTTL = min(e.EntryTTL, c.entryTTL(d, name))
 	return e
+}
+
+// entryTTL returns how long the kernel may cache a name. A replay must find its own file under the name.
+func (c *Client) entryTTL(d *inode, name string) time.Duration {
+	if _, replaying := c.replayTargets[replayName{d.id, name}]; replaying {
+		return 0
+	}
+	return forever
 }

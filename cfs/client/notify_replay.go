@@ -1,7 +1,6 @@
 package client
 
 import (
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -15,6 +14,8 @@ import (
 const (
 	// maxEvents is the maximum number of events queued for replay. Further events are dropped.
 	maxEvents = 1 << 16
+	// maxReplays is the maximum number of attempts to replay one event.
+	maxReplays = 16
 	// Scans for watches use at most 1/watchScanRatio of a CPU, and are at least minWatchScanInterval apart.
 	watchScanRatio, minWatchScanInterval = 50, 20 * time.Millisecond
 )
@@ -141,39 +142,28 @@ func (c *Client) replayEvent(e *rpc.Request) {
 	isDir := rpc.Type(e.File) == unix.S_IFDIR
 	switch e.Op {
 	case rpc.Create, rpc.Link:
-		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, "", false, 0)}, func(dirs []int) {
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, "", false, 0)}, func(dirs []int) error {
 			if isDir {
-				_ = unix.Mkdirat(dirs[0], e.Name, 0)
-			} else {
-				_ = unix.Mknodat(dirs[0], e.Name, unix.S_IFREG, 0)
+				return unix.Mkdirat(dirs[0], e.Name, 0)
 			}
+			return unix.Mknodat(dirs[0], e.Name, unix.S_IFREG, 0)
 		})
 	case rpc.Unlink:
-		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, e.Length+1)}, func(dirs []int) {
+		at := c.addReplayTarget(e.Dir, e.Name, e.File, false, e.Length+1)
+		c.withReplayDirs([]replayName{at}, func(dirs []int) error {
 			if isDir {
-				_ = unix.Unlinkat(dirs[0], e.Name, unix.AT_REMOVEDIR)
-			} else {
-				_ = unix.Unlinkat(dirs[0], e.Name, 0)
+				return unix.Unlinkat(dirs[0], e.Name, unix.AT_REMOVEDIR)
 			}
+			return unix.Unlinkat(dirs[0], e.Name, 0)
 		})
 	case rpc.Rename:
 		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, 0),
 			c.addReplayTarget(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
-			func(dirs []int) { c.replayRename(e, dirs[0], dirs[1]) })
+			func(dirs []int) error {
+				return unix.Renameat2(dirs[0], e.Name, dirs[1], e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE))
+			})
 	default:
 		c.replayInodeEvent(e)
-	}
-}
-
-// replayRename replays a rename between two open directories. It fails with ESTALE if a lookup that was already
-// running has moved a directory back. The caller must not hold Client.mu.
-func (c *Client) replayRename(e *rpc.Request, from, to int) {
-	for range maxRelocations {
-		if !errors.Is(unix.Renameat2(from, e.Name, to, e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE)), unix.ESTALE) {
-			return
-		}
-		c.forceLookup(from, e.Name)
-		c.forceLookup(to, e.ToName)
 	}
 }
 
@@ -187,13 +177,15 @@ func (c *Client) replayInodeEvent(e *rpc.Request) {
 	}
 	n, d := c.handles[e.File], c.handles[e.Parent]
 	if known := n != nil && n.id != 0; d != nil && d.id != 0 && c.watched(d) && (!known || n.dir == nil) {
-		c.withReplayDirs([]replayName{c.addReplayTarget(e.Parent, e.ToName, e.File, true, 0)}, func(dirs []int) {
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Parent, e.ToName, e.File, true, 0)}, func(dirs []int) error {
 			if e.Op != rpc.Closed {
-				_ = unix.UtimesNanoAt(dirs[0], e.ToName, times, unix.AT_SYMLINK_NOFOLLOW)
-			} else if fd, err := unix.Openat(dirs[0], e.ToName, unix.O_WRONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|
-				unix.O_CLOEXEC, 0); err == nil {
+				return unix.UtimesNanoAt(dirs[0], e.ToName, times, unix.AT_SYMLINK_NOFOLLOW)
+			}
+			fd, err := unix.Openat(dirs[0], e.ToName, unix.O_WRONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+			if err == nil {
 				_ = unix.Close(fd)
 			}
+			return err
 		})
 	} else if known {
 		root, id, flags := int(c.root.Fd()), n.id, unix.O_PATH
@@ -212,8 +204,9 @@ func (c *Client) replayInodeEvent(e *rpc.Request) {
 }
 
 // withReplayDirs calls do, without Client.mu, with descriptors for the parent directories of names. It expires the
-// kernel's dentries for these names before and after the call.
-func (c *Client) withReplayDirs(names []replayName, do func(dirs []int)) {
+// kernel's dentries for these names before and after the call. If do fails it has raised no event, and is called
+// again: a program's lookup may have replaced a dentry or moved a directory back.
+func (c *Client) withReplayDirs(names []replayName, do func(dirs []int) error) {
 	defer c.protectDirs(names)()
 	root, kernel, targets := int(c.root.Fd()), c.kernel, maps.Clone(c.replayTargets)
 	c.mu.Unlock()
@@ -230,12 +223,18 @@ func (c *Client) withReplayDirs(names []replayName, do func(dirs []int)) {
 		if err != nil {
 			return
 		}
-		_ = kernel.Expire(at.dir, at.name)
 		defer func() { _, _ = kernel.Expire(at.dir, at.name), unix.Close(dir) }()
-		if p := targets[at]; p.inode != nil && p.isDir { // rename(2) itself could not move the directory there
-			c.forceLookup(dir, at.name)
-		}
 		dirs = append(dirs, dir)
 	}
-	do(dirs)
+	for range maxReplays {
+		for i, at := range names {
+			_ = kernel.Expire(at.dir, at.name)
+			if p := targets[at]; p.inode != nil && p.isDir { // rename(2) itself could not move the directory there
+				c.forceLookup(dirs[i], at.name)
+			}
+		}
+		if do(dirs) == nil || c.stopped() {
+			return
+		}
+	}
 }
