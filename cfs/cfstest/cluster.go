@@ -224,6 +224,13 @@ func (c *Cluster) DiskLoss() (loss api.CFSLoss) {
 // Syncfs does a client's part of syncfs(2).
 func (c *Cluster) Syncfs(node int) error { return c.spec.ask(node, "Syncfs", none{}, &none{}) }
 
+// Warning returns the problem that a client reports to `ssi status`, or "".
+func (c *Cluster) Warning(node int) (problem string) {
+	c.t.Helper()
+	must(c.t, c.spec.ask(node, "Warning", none{}, &problem))
+	return problem
+}
+
 // ServerStatus is what the server tells a client.
 func (c *Cluster) ServerStatus(node int) (s api.CFSServer) {
 	c.t.Helper()

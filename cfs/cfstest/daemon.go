@@ -209,6 +209,13 @@ func (d *daemon) Leave(none, *none) error {
 	return errors.Join(d.client.RemoveSyncHook(false), d.client.Leave(context.Background()))
 }
 
+func (d *daemon) Warning(_ none, problem *string) error {
+	if w := d.client.Warning(); w != nil {
+		*problem = w.Problem
+	}
+	return nil
+}
+
 func (d *daemon) Status(_ none, s *client.Status) error {
 	*s = d.client.Status()
 	return nil

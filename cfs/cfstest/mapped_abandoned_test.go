@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,6 +23,19 @@ func startDamaged(t *testing.T) (_ *Cluster, release func()) {
 	copy(mapFile(t, openFile(t, c.Dir(3)+"/data", os.O_RDWR), page, readWrite), "new")
 	c.Do(PowerCut(3), Kill(Server), Run(Server), Evict(3))
 	return c, func() { testkit.Must(t, errors.Join(unix.Flock(int(idle.Fd()), unix.LOCK_UN), idle.Close())) }
+}
+
+// After a refused open, the node that keeps the file damaged reports it.
+func TestDamageWarning(t *testing.T) {
+	c, release := startDamaged(t)
+	if _, err := os.ReadFile(c.Dir(1) + "/data"); !errors.Is(err, unix.EIO) {
+		t.Fatalf("open: %v, want EIO", err)
+	}
+	if problem := c.Warning(2); !strings.Contains(problem, "data") {
+		t.Errorf("the warning %q does not name the file", problem)
+	}
+	release()
+	testkit.Eventually(t, "the warning ends", func() bool { return c.Warning(2) == "" })
 }
 
 // beginInitialization locks and changes the shared memory in the file f, as the first user of an LMDB database does.

@@ -12,6 +12,7 @@ func (c *Client) handleBroadcast(event rpc.Request, attr rpc.Attr) {
 	// RevokeOpens must take effect before the next reply, which may admit a new open.
 	if n := c.handles[event.File]; event.Op == rpc.RevokeOpens && n != nil && !c.revokeOpens(n) {
 		ack.Length = 1
+		n.traits |= rpc.Damaged // for Warning
 	}
 	c.goLocked(func() {
 		switch n := c.handles[event.File]; {
