@@ -41,24 +41,28 @@ type proxy struct {
 }
 
 // newProxy binds one and serves it, until its close.
-func (s *Sockets) newProxy(ctx context.Context, t tops, f far) (*proxy, error) {
+func (s *Sockets) newProxy(ctx context.Context, t tops, f far) (_ *proxy, err error) {
 	p := &proxy{far: f, dir: -1, record: s.links.NewRecord(kind)}
+	user, group := f.Owner.GetUser(), f.Owner.GetGroup()
+	server := sys.Identity{PID: int(f.Pid), UID: user, EUID: user, GID: group, EGID: group}
+	if f.Type == unix.SOCK_DGRAM { // before bind, because a failure would discard the datagrams that have arrived
+		dialing, cancel := context.WithTimeout(ctx, dialTime)
+		defer cancel()
+		if p.link, err = s.links.Dial(dialing, f.node, p.call(server)); err != nil {
+			return nil, err
+		}
+	}
 	fd, err := p.bind(t)
 	if err != nil {
+		if p.link != nil {
+			p.link.Close()
+		}
 		return nil, err
 	}
 	inode, _ := sys.Inode(fd) // it is open
 	p.inode = uint32(inode)
-	user, group := f.Owner.GetUser(), f.Owner.GetGroup()
-	server := sys.Identity{PID: int(f.Pid), UID: user, EUID: user, GID: group, EGID: group}
 	if f.Type == unix.SOCK_DGRAM { // who may send is up to the mode of the proxy
-		dialing, cancel := context.WithTimeout(ctx, dialTime)
-		defer cancel()
-		if p.link, err = s.links.Dial(dialing, f.node, p.call(server)); err == nil {
-			err = errors.Join(p.store(fd), p.link.Join(relay.End{FD: fd}))
-		} else {
-			_ = unix.Close(fd)
-		}
+		err = errors.Join(p.store(fd), p.link.Join(relay.End{FD: fd}))
 	} else {
 		p.listener = os.NewFile(uintptr(fd), "proxy")
 		if err = errors.Join(relay.Listen(server, fd, unix.SOMAXCONN), p.store(fd)); err == nil {
