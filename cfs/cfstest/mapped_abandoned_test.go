@@ -65,6 +65,22 @@ func TestAbandonedMapping(t *testing.T) {
 	}
 }
 
+// A killed program exits without waiting for the server. Its lock must last until the file is damaged.
+func TestAbandonedMappingInOutage(t *testing.T) {
+	c, _ := startDamaged(t)
+	first, waiting := newActor(t, c.Dir(1)), newActor(t, c.Dir(2))
+	first.do(beginInitialization, "ok")
+	first.do(`rw("data")`, "EIO")
+	waiting.do("os.pread(f, 1, 0); None", "ok") // revokes the write token
+	waiting.block("lock(f, F_RDLCK, how=F_SETLKW)")
+	c.Do(Silence(1))
+	first.kill()
+	c.Do(Mend(1))
+	waiting.ends("EIO")
+	waiting.do("os.close(f)", "ok")
+	waiting.soon(`f = rw("f"); lock(f, F_WRLCK)`, "ok")
+}
+
 // The damage does not spread if the program handles the error, is another one, or uses another directory.
 func TestUnrelatedMappings(t *testing.T) {
 	c, _ := startDamaged(t)

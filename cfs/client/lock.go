@@ -149,8 +149,8 @@ func (c *Client) cancelLockWait(r *rpc.Request) {
 // unlock releases an owner's locks on a file. The owner stays registered with each open file through which it is
 // waiting for a lock, or requests one meanwhile.
 func (q *request) unlock(n *inode, owner lockOwner) unix.Errno {
-	if e := q.abandonUpdate(n, owner); e == errStopped || e == errRestart {
-		return e
+	if e := q.abandonUpdate(n, owner); e == errStopped || e == errRestart || e == unix.EINTR {
+		return e // after EINTR the caller exits, and unlockClosed tries again
 	}
 	locked := false // includes requested locks, which may be granted after the caller was killed
 	for o := range n.lockers {
