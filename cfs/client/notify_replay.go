@@ -237,4 +237,7 @@ func (c *Client) withReplayDirs(names []replayName, do func(dirs []int) error) {
 			return
 		}
 	}
+	c.mu.Lock()
+	c.status.EventsLost++
+	c.mu.Unlock()
 }
