@@ -97,3 +97,19 @@ func TestRepliesKeepLinkCount(t *testing.T) {
 		})
 	}
 }
+
+// git add links and unlinks each object, and git commit looks at them all. It need not wait for unlinks that are over.
+func TestStatAfterUnlinks(t *testing.T) {
+	const files = 50
+	c := cfstest.Start(t, cfstest.Options{Nodes: 1})
+	add, commit := newActor(t, c.Dir(1)), newActor(t, c.Dir(1))
+	each := func(calls string) string { return fmt.Sprintf("[(%s) for i in range(%d)]; None", calls, files) }
+	add.do(each(`os.mknod("tmp"), os.link("tmp", str(i)), os.unlink("tmp")`), "ok")
+	c.Do(cfstest.Sync(1))
+	before := c.Status(1)
+	commit.do(each("os.stat(str(i))"), "ok")
+	after := c.Status(1)
+	if waits := (after.Requests - after.Hits) - (before.Requests - before.Hits); waits > files/5 {
+		t.Errorf("%d requests waited for stat(2) of %d files", waits, files)
+	}
+}

@@ -120,7 +120,8 @@ type Client struct {
 	notifyState
 	futexState
 	waiting  map[*request]bool // blocked requests; false if the caller was killed
-	watching bool              // watchWaiting is running
+	unlinks  recentUnlinks
+	watching bool // watchWaiting is running
 	status   Status
 }
 

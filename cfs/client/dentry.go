@@ -219,7 +219,7 @@ func (q *request) lookup(d *inode) unix.Errno {
 	n, e := q.find(d, q.Name)
 	var measured *inode
 	var size uint64
-	for e == 0 && n != nil && n != measured && (n.sizeUnsettled() || n.unlinker != 0) {
+	for e == 0 && n != nil && n != measured && (n.sizeUnsettled() || n.lastUnlink.pending()) {
 		q.awaitUnlinker(n)
 		if measured, size = n, q.unchangedSize(n); q.stopped() {
 			return errStopped
