@@ -58,9 +58,14 @@ type daemon struct {
 	failed  map[string]error // why a file system is not there, or its server was not reached
 }
 
+// ballastSize is the size of an unused allocation. It takes no memory itself, but lets that much more garbage
+// accumulate between collections, each of which scans all cached inodes.
+const ballastSize = 16 << 20
+
 // Run is the role; it returns its exit status.
 func Run(log *slog.Logger, stateDir string) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors)
+	defer runtime.KeepAlive(make([]byte, ballastSize))
 	if err := run(log, stateDir); err != nil {
 		log.Error("the cfs daemon failed", "op", "cfs", "err", err)
 		return 1

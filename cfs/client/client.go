@@ -104,6 +104,7 @@ type Client struct {
 	trimState
 
 	inodes  map[uint64]*inode
+	unlinks recentUnlinks
 	handles map[rpc.Handle]*inode
 	lastID  uint64
 	idle    list.List
@@ -120,8 +121,7 @@ type Client struct {
 	notifyState
 	futexState
 	waiting  map[*request]bool // blocked requests; false if the caller was killed
-	unlinks  recentUnlinks
-	watching bool // watchWaiting is running
+	watching bool              // watchWaiting is running
 	status   Status
 }
 

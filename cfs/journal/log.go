@@ -15,6 +15,7 @@ const (
 	word     = 8
 	wrapped  = math.MaxUint64 // for a length: the next record is at the start
 	keptWarm = 1 << 20        // bytes that Shrink leaves
+	growStep = 128 << 10      // bytes that a growing log allocates ahead
 )
 
 // Log is a ring of records, each of them contiguous in memory.
@@ -89,12 +90,21 @@ func (l *Log) Append(head, data []byte) (record []byte, ok bool) {
 		binary.LittleEndian.PutUint64(l.mem.body[l.last:], wrapped)
 		l.touched = max(l.touched, l.last+word)
 	}
+	l.grow(at + word + padded(n))
 	binary.LittleEndian.PutUint64(l.mem.body[at:], uint64(n))
 	record = l.record(at)
 	copy(record[copy(record, head):], data)
 	l.publish(l.first, at+word+padded(n))
-	l.touched = max(l.touched, l.last)
 	return record, true
+}
+
+// grow allocates the memory before end and some more, which is faster than a fault for each page.
+func (l *Log) grow(end int) {
+	if end > l.touched {
+		end = min(end+growStep, l.Size())
+		l.mem.allocate(l.touched, end)
+		l.touched = end
+	}
 }
 
 // Fits reports whether there is room for a record of n bytes.

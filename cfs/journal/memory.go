@@ -7,7 +7,7 @@
 // overwritten. Opening a file validates all of it, and fails if the file is corrupt or has a different version.
 //
 // The package has no goroutines or locks. The caller serialises calls, and only one process uses a file at a time. A
-// Log holds at most 16 GiB, and a Table 1 GiB of live entries. Both consume memory only for the data written.
+// Log holds at most 16 GiB, and a Table 1 GiB of live entries. Both allocate memory as they grow.
 package journal
 
 import (
@@ -79,6 +79,11 @@ func open(f *os.File, magic string) (memory, error) {
 func (m *memory) state() uint64 { return uint64(sys.LoadKept(m.all[stateAt:])) }
 
 func (m *memory) publish(state uint64) { sys.StoreKept(m.all[stateAt:], int64(state)) }
+
+// allocate maps the pages of a part of the body. If that fails, they are mapped on first use.
+func (m *memory) allocate(from, to int) {
+	_ = unix.Madvise(m.all[(headerSize+from)&^(os.Getpagesize()-1):headerSize+to], unix.MADV_POPULATE_WRITE)
+}
 
 // free gives back the memory of a part of the body. If that fails, it only stays in use.
 func (m *memory) free(from, to int) {

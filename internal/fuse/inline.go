@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -29,13 +28,12 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 		return err
 	}
 	defer done()
-	var wg sync.WaitGroup
 	var failure error
 	buf, release := c.residentBuffer()
 	defer release()
-	var read func()
-	next := func() { wg.Go(read) }
-	read = func() {
+	readers := &readerRelay{turn: make(chan struct{})}
+	next := readers.next
+	readers.read = func() {
 		for {
 			b, err := c.receive(buf)
 			if err != nil {
@@ -54,9 +52,10 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 		}
 		c.end()
 		gone()
+		close(readers.turn)
 	}
 	next()
-	wg.Wait()
+	readers.wg.Wait()
 	return failure
 }
 
