@@ -78,6 +78,7 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 		return nil, err
 	}
 	var ca *CA
+	foreign := false // the server's certificate is not valid for ca
 	conn := tls.Client(raw, &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{ALPN},
@@ -90,6 +91,7 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 				return err
 			}
 			_, err = (&Verifier{CA: ca, Now: j.Now}).Verify(cs.PeerCertificates)
+			foreign = err != nil
 			return err
 		},
 	})
@@ -99,7 +101,7 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 				"its cluster is being created or has no quorum (see its log); the token is still valid, so try again",
 				addr)
 		}
-		if errors.Is(err, errPin) || ca != nil {
+		if errors.Is(err, errPin) || foreign {
 			return nil, errno.New(errno.Permission, "join", 0, "%s does not belong to the token's cluster: %w",
 				addr, err)
 		}

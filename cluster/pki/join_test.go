@@ -219,6 +219,24 @@ func TestJoinRefused(t *testing.T) {
 	wantRefusal(t, err, errno.Unavailable, "cannot reach 127.0.0.1:1")
 }
 
+// oneWriteConn times out after its first write.
+type oneWriteConn struct{ net.Conn }
+
+func (c oneWriteConn) Write(b []byte) (int, error) {
+	defer func() { _ = c.SetWriteDeadline(time.Unix(1, 0)) }()
+	return c.Conn.Write(b)
+}
+
+// A timeout after the server's certificate has arrived says nothing about the token.
+func TestJoinHandshakeTimesOut(t *testing.T) {
+	j := newJoinNet(t)
+	conn, err := net.Dial("tcp", j.addr)
+	testkit.Must(t, err)
+	defer conn.Close()
+	_, err = (&Join{Token: j.token(0, time.Hour), Key: newKey(t)}).talk(t.Context(), oneWriteConn{conn}, j.addr)
+	wantRefusal(t, err, errno.Unavailable, "timeout")
+}
+
 // The connection breaks between the use of the token and the reply.
 func TestJoinReplyLost(t *testing.T) {
 	j := newJoinNet(t)
