@@ -62,6 +62,7 @@ vproc/place vproc/socket vproc/served vproc/postcopy   # where processes live; t
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
+vproc/trampoline                                     # the first program of a remote command
 vproc/internal/poll                                  # waits for channels, descriptors and processes
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/rexec/protocol                                 # messages of remote execution and migration

@@ -27,7 +27,7 @@ const (
 
 	// StoreFormat is the version of all that rexecd and iod leave to their next start. Increase it when a new daemon
 	// cannot resume from what an old one has stored.
-	StoreFormat = "1"
+	StoreFormat = "2"
 
 	// SigReexec has PID 1 execute what is installed: SIGRTMIN+25 of systemd(1).
 	SigReexec = unix.Signal(34 + 25)

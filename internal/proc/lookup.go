@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -33,6 +34,9 @@ func (s *Spec) Command() Command {
 	}
 	return c
 }
+
+// DescriptorPath returns the path by which a process refers to one of its descriptors.
+func DescriptorPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 
 // Existing is c without what PATH names and is no file here. dir is the working directory.
 func (c Command) Existing(dir string) Command {

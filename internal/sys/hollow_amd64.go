@@ -13,21 +13,25 @@ func hollow() //nolint:unused // in assembly
 // hollowText is where the bytes are.
 func hollowText() uintptr
 
-// hollowEnd follows the last instruction.
-const hollowEnd = "SSI-END\n"
+const (
+	textEnd     = "SSI-END\n" // follows the last instruction of a program in assembly
+	loadAddress = 0x10000000  // where executable maps its file
+	textOffset  = 64 + 2*56   // the size of that file's headers
+)
 
 // Hollow is the executable file of a hollow process.
-func Hollow() []byte {
+func Hollow() []byte { return executable(instructions(hollowText())) }
+
+// instructions returns the program in assembly that starts at an address.
+func instructions(at uintptr) []byte {
 	const most = 1024
-	at := hollowText()
 	text := unsafe.Slice((*byte)(*(*unsafe.Pointer)(unsafe.Pointer(&at))), most)
-	return executable(text[:bytes.Index(text, []byte(hollowEnd))])
+	return text[:bytes.Index(text, []byte(textEnd))]
 }
 
 // executable is a file of instructions: elf(5), static, one segment that can be read and executed.
 func executable(text []byte) []byte {
-	const base, page = 0x10000000, 0x1000
-	head := uint64(binary.Size(elf.Header64{}) + 2*binary.Size(elf.Prog64{}))
+	const base, head, page = loadAddress, textOffset, 0x1000
 	size := head + uint64(len(text))
 	file := bytes.NewBuffer(nil)
 	for _, part := range []any{

@@ -13,6 +13,7 @@ import (
 // Program is a process that Start creates.
 type Program struct {
 	File      string // to be executed, as for execve(2)
+	FD        int    // if not 0, the new process executes this descriptor instead of File
 	Argv, Env []string
 	Files     []int // its descriptors, from 0 on
 	PID       int   // what it is to have; 0: any
@@ -70,12 +71,7 @@ func Start(p *Program) (pid int, pidfd int, err error) {
 		Mem: []Memory{{Arg: 1, Data: make([]byte, 8)}}})
 	argv, env := newStrings(p.Argv), newStrings(p.Env)
 	j.strings = [...]*cStrings{argv, env}
-	calls = append(calls, Call{
-		Nr: unix.SYS_EXECVE,
-		Args: [6]uint64{0, uint64(uintptr(unsafe.Pointer(&argv.list[0]))),
-			uint64(uintptr(unsafe.Pointer(&env.list[0])))},
-		Mem: []Memory{{Arg: 0, Data: append([]byte(p.File), 0)}},
-	})
+	calls = append(calls, p.exec(argv, env))
 	if err := j.add(calls); err != nil {
 		return 0, -1, err
 	}
@@ -99,6 +95,17 @@ func Start(p *Program) (pid int, pidfd int, err error) {
 		}
 	}
 	return pid, pidfd, nil
+}
+
+// exec returns the call that executes the program.
+func (p *Program) exec(argv, env *cStrings) Call {
+	words, variables := address(&argv.list[0]), address(&env.list[0])
+	if p.FD != 0 {
+		return Call{Nr: unix.SYS_EXECVEAT, Args: [6]uint64{uint64(p.FD), 0, words, variables, unix.AT_EMPTY_PATH},
+			Mem: []Memory{{Arg: 1, Data: []byte{0}}}}
+	}
+	return Call{Nr: unix.SYS_EXECVE, Args: [6]uint64{0, words, variables},
+		Mem: []Memory{{Arg: 0, Data: append([]byte(p.File), 0)}}}
 }
 
 // start makes the process and waits until it does not use the memory of this one any more.

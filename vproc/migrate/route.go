@@ -16,6 +16,8 @@ import (
 	"ssi/vproc/inject"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/socket"
+	"ssi/vproc/trampoline"
 )
 
 // route holds the steps that depend on whether the source is the home node (homeRoute) or not (guestRoute).
@@ -164,6 +166,9 @@ func (eng *Engine) newGuestRoute(m *source) (route, error) {
 	if !poll.Until(eng.ctx, protocol.GraceTimeout,
 		func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
 		return nil, errors.New("it has lost its surrogate on its home node, so it must stay on this node")
+	}
+	if trampoline.Runs(int(m.PID)) {
+		return nil, fmt.Errorf("it is still waiting for its program or working directory; %w", socket.ErrBusy)
 	}
 	return &guestRoute{source: m, cmd: c}, nil
 }

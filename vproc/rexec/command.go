@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"os"
@@ -26,6 +27,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/standin"
+	"ssi/vproc/trampoline"
 )
 
 // command is one command that runs here, for a caller at the other end of conn.
@@ -37,6 +39,8 @@ type command struct {
 	req    *protocol.Request
 	io     *stdio.CommandIO
 	p      *process
+
+	trampoline trampoline.Trampoline // none if it has a session leader or has migrated here
 
 	locks    reservations
 	journal  *persist.Journal // nil if the next rexecd cannot resume the command; set under handlers.mu
@@ -92,8 +96,6 @@ func (c *command) start(ctx context.Context) *Failure {
 	if err := c.io.Open(); err != nil {
 		return protocol.Failf(errno.Other, c.runner.c.Node, "%s: %w", c.req.Name(), err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
-	defer cancel()
 	pid, pidfd, err := c.spawn(ctx, &spec)
 	c.io.CloseChild()
 	if err != nil {
@@ -150,6 +152,7 @@ func (c *command) serve() {
 	c.attachMu.Lock() // attaching reads the journal
 	defer c.attachMu.Unlock()
 	c.journal.Close()
+	_ = c.trampoline.File.Close()
 }
 
 // read handles incoming frames until the link ends.
@@ -305,8 +308,8 @@ func (c *command) sendExit(ws unix.WaitStatus) {
 		c.write(protocol.Frame(protocol.KindClosed, held))
 	}
 	c.exitSent.Store(true) // first, so that a caller that then closes does not count as lost
-	if c.execFailure != nil {
-		c.write(c.runner.spawnFailure(context.Background(), c.req.Name(), c.execFailure).Frame())
+	if f := cmp.Or(c.execFailure, c.trampoline.Failure(&c.req.Spec)); f != nil {
+		c.write(c.runner.spawnFailure(context.Background(), c.req.Name(), f).Frame())
 	} else {
 		c.write(protocol.Frame(protocol.KindUsage, wire.Append(nil, c.p.used)...))
 		c.write(protocol.ExitFrame(ws))

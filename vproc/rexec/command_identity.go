@@ -11,7 +11,6 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
-	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/standin"
 )
@@ -52,50 +51,11 @@ type Places interface {
 	Release(pid int32)
 }
 
-// spawn creates the process, with the caller's identity if possible.
-func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
-	if spec.Place.PID != 0 && c.runner.c.Places != nil {
-		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
-		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
-		c.family.BeforeExec = c.journalBeforeExec
-		pid, pidfd, err = c.create(ctx, spec)
-		if err != nil {
-			c.cancelJournal()
-			c.runner.nodeLink.setPlaced(spec.Place.PID, false)
-		}
-		if !isUnplaceable(err) {
-			c.identity = spec.Place
-			c.io.CloseControl() // a placeholder reports its state, instead of a session leader
-			return pid, pidfd, err
-		}
-		c.runner.log.Debug("cannot use the caller's PID; the command gets a local PID",
-			"op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
-	}
-	if c.wasFenced() { // which also kills placeholders, and so can be why the identity was unavailable
-		return 0, nil, errors.New("the node lost contact with the cluster during the start")
-	}
-	if err := c.io.UnshareTerminal(); err != nil { // the command gets a session of its own
-		return 0, nil, err
-	}
-	plain := *spec
-	plain.Place = proc.Place{}
-	if c.io.TTY != nil {
-		plain.Session, plain.Background = true, c.req.TTY.Background
-	}
-	spawner := c.runner.c.Spawn
-	if c.from != 0 {
-		spawner = c.runner.c.Guests
-	}
-	if pid, pidfd, err = spawner.SpawnRecorded(ctx, &plain, c.io.Child, c.journalBeforeSpawn()); err != nil {
-		c.cancelJournal()
-	}
-	c.journal.EndSpawn(pid, pidfd)
-	return pid, pidfd, err
-}
-
 // create creates the process with the caller's identity. It omits the controlling terminal if the session already has
 // one here that belongs to another user.
-func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
+func (c *command) create(ctx context.Context, spec *proc.Spec, program *os.File) (pid int32, pidfd *os.File,
+	err error) {
+	c.family.Program = program
 	if t := c.io.TTY; t != nil {
 		with := *spec
 		with.Session, with.Background = true, c.req.TTY.Background

@@ -52,7 +52,9 @@ func (c *command) cancelJournal() {
 	if c.journal == nil {
 		return
 	}
-	c.dropStart()
+	if !c.trampoline.Canceled() || c.family.Undo != nil { // otherwise the next rexecd may start the command
+		c.dropStart()
+	}
 	c.io.CloseJournal()
 	c.runner.mu.Lock()
 	defer c.runner.mu.Unlock()
@@ -102,11 +104,12 @@ func (c *command) createJournal(pid int32, pidfd *os.File, identity proc.Place) 
 		Migrated: c.committed != nil, Children: c.family.Children, Pipes: c.io.Pipes}
 	r.mu.Unlock()
 	spec := &info.Request.Spec
-	*spec = proc.Spec{Argv: spec.Argv[:1], UID: spec.UID, GID: spec.GID, Place: spec.Place}
+	*spec = proc.Spec{Argv: spec.Argv[:1], Path: spec.Path, Dir: spec.Dir,
+		UID: spec.UID, GID: spec.GID, Place: spec.Place}
 	var j *persist.Journal
 	description, err := json.Marshal(&info)
 	if err == nil {
-		j, err = c.io.CreateJournal(description, pidfd, identity.PID == 0)
+		j, err = c.io.CreateJournal(description, pidfd, c.trampoline.File, identity.PID == 0)
 	}
 	if err != nil {
 		c.warnNoJournal(err)

@@ -18,6 +18,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/standin"
+	"ssi/vproc/trampoline"
 )
 
 // commandsName is the name under which PID 1 keeps the journals and each storedStart.
@@ -159,7 +160,7 @@ func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservati
 	state := j.State()
 	reserved, hasLocks := locks[state.Session.Token]
 	starting := info.Identity.PID != 0 && !info.Migrated && state.Sent == 0
-	if starting && p.alive() && !r.c.Places.Started(info.PID) {
+	if trampolineOf(j).Canceled() || starting && p.alive() && !r.c.Places.Started(info.PID) {
 		return nil, errNotStarted
 	}
 	switch {
@@ -198,7 +199,7 @@ func (r *commandRunner) load(set []*os.File, locks map[lifecycle.Token]reservati
 func (r *commandRunner) settleSpawn(j *persist.Journal, set []*os.File) (int32, error) {
 	if conn := j.Files()[persist.Spawn]; conn != nil {
 		pid, pidfd, err := r.c.Spawn.Recover(conn, j.SpawnRequested())
-		if err != nil {
+		if err != nil && !trampolineOf(j).Cancel() {
 			return 0, err
 		}
 		if j.EndSpawn(pid, pidfd); pid != 0 {
@@ -214,9 +215,14 @@ func (r *commandRunner) settleSpawn(j *persist.Journal, set []*os.File) (int32, 
 	return j.State().SpawnedPID, nil
 }
 
+func trampolineOf(j *persist.Journal) trampoline.Trampoline {
+	return trampoline.Trampoline{File: j.Files()[persist.Trampoline]}
+}
+
 // restore sets the fields of a new command from its journal.
 func (c *command) restore(j *persist.Journal, info *commandInfo, state *persist.State) {
 	c.journal, c.identity, c.family.Children, c.io.Pipes = j, info.Identity, info.Children, info.Pipes
+	c.trampoline = trampolineOf(j)
 	if info.Migrated {
 		c.committed = make(chan bool, 1)
 		c.io.ExpectReturnedInput()

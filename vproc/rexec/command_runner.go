@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -94,14 +93,8 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error) *Failure {
 	var f *proc.Failure
 	if !errors.As(err, &f) {
-		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
-			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
-		if late {
-			r.log.Error("the spawn daemon is not responding; restarting it", "op", "spawn", "err", err)
-			r.nodeLink.send(protocol.Message(protocol.MsgRestartSpawn))
-			return protocol.Failf(errno.Timeout, r.c.Node,
-				"%s: did not start within %s; check that its file system responds",
-				name, spawnTimeout)
+		if timedOut(ctx, err) {
+			return protocol.Failf(errno.Timeout, r.c.Node, "%s: the spawn daemon does not respond; try again", name)
 		}
 		return protocol.Failf(errno.Unavailable, r.c.Node, "%s: %w", name, err)
 	}

@@ -178,22 +178,15 @@ func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.
 
 // createIdle creates an idle root process with the command's identity and standard streams.
 func (in *incoming) createIdle() (seize func() (*inject.Process, error), err error) {
-	// the name lets a restarted rexecd kill it before it is recorded
-	program, path, err := image.IdleProgram(proc.StandIn)
+	program, err := in.openIdle()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = program.Close() }()
-	if in.borrowed { // the placeholder would exit if a crash removed its program
-		lasting := filepath.Join(in.runner.programs.dir, "idle")
-		if in.runner.programs.install(int(in.identity.PID), lasting, 0o700) == nil { // otherwise it has exited
-			path = lasting
-		}
-	}
-	ctx, cancel := context.WithTimeout(in.runner.ctx, spawnTimeout)
+	ctx, cancel := context.WithTimeout(in.runner.ctx, idleTimeout)
 	defer cancel()
-	pid, pidfd, err := in.create(ctx, &proc.Spec{Argv: in.req.Spec.Argv, Path: path, Dir: "/", Place: in.identity,
-		Session: in.req.Term != nil, Background: in.req.Spec.Background})
+	pid, pidfd, err := in.create(ctx, &proc.Spec{Argv: in.req.Spec.Argv, Dir: "/", Place: in.identity,
+		Session: in.req.Term != nil, Background: in.req.Spec.Background}, program)
 	if errors.Is(err, unix.EEXIST) {
 		return nil, fmt.Errorf("its PID or a relative's PID is in use on this node: %w", errors.Unwrap(err))
 	}
@@ -202,6 +195,17 @@ func (in *incoming) createIdle() (seize func() (*inject.Process, error), err err
 	}
 	in.attach(pid, pidfd)
 	return func() (*inject.Process, error) { return image.Seize(in.runner.ctx, int(pid), nil) }, nil
+}
+
+// openIdle opens the program for createIdle.
+func (in *incoming) openIdle() (*os.File, error) {
+	lasting := filepath.Join(in.runner.programs.dir, "idle")
+	if in.borrowed && in.runner.programs.install(int(in.identity.PID), lasting, 0o700) == nil { // or it has exited
+		return os.Open(fmt.Sprintf("/proc/%d/root%s", in.identity.PID, lasting))
+	}
+	// The name lets a restarted rexecd kill the process before it is recorded.
+	program, _, err := image.IdleProgram(proc.StandIn)
+	return program, err
 }
 
 func (in *incoming) attach(pid int32, pidfd *os.File) {

@@ -19,7 +19,10 @@ import (
 )
 
 const (
-	spawnTimeout = 10 * time.Second // to create a process
+	// spawnTimeout limits one attempt to create a process. It is longer than PID 1 needs to restart a hung daemon.
+	spawnTimeout = time.Minute
+	// idleTimeout is the same for a migration, whose process is frozen meanwhile.
+	idleTimeout = 10 * time.Second
 
 	// maxHeader is the longest request that travels in the header of a stream;
 	// longer ones follow it.

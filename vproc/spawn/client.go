@@ -19,8 +19,7 @@ import (
 	"ssi/internal/sys"
 )
 
-// maxWait bounds one request when the caller sets no deadline. Beyond it the
-// role hangs, likely in the execution of a file on a dead file system.
+// maxWait bounds one request when the caller sets no deadline.
 const maxWait = 10 * time.Second
 
 // maxLives is how many lives of the role may end before it has read a request.
@@ -56,9 +55,9 @@ func (c *Client) SpawnRecorded(ctx context.Context, s *proc.Spec, files []*os.Fi
 		return 0, nil, err
 	}
 	binary.BigEndian.PutUint32(req, uint32(len(req)-lenSize))
-	deadline := time.Now().Add(maxWait)
-	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
-		deadline = d
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(maxWait)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

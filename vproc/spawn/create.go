@@ -44,22 +44,26 @@ func create(s *proc.Spec, start func(file string, argv []string) error) *proc.Fa
 }
 
 // start makes the process of s, with these descriptors, that executes file. Its parent is that of this process.
-func start(s *proc.Spec, files []int, file string, argv []string) (pid, pidfd int, err error) {
+func start(s *proc.Spec, files []int, terminal int, file string, argv []string) (pid, pidfd int, err error) {
 	p := sys.Program{File: file, Argv: argv, Env: s.Env, Files: files, Sibling: true,
 		Steps: []sys.Call{{Nr: unix.SYS_SETSID}}}
 	if s.Session {
 		p.Steps = append(p.Steps,
-			sys.Call{Nr: unix.SYS_IOCTL, Args: [6]uint64{uint64(terminalOf(files)), unix.TIOCSCTTY}})
+			sys.Call{Nr: unix.SYS_IOCTL, Args: [6]uint64{uint64(terminal), unix.TIOCSCTTY}})
 	}
 	p.Steps = append(p.Steps, s.Steps()...)
 	chdir := len(p.Steps)
-	p.Steps = append(p.Steps,
-		sys.Call{Nr: unix.SYS_CHDIR, Mem: []sys.Memory{{Arg: 0, Data: append([]byte(s.Dir), 0)}}})
+	if last := len(files) - 1; s.Dir == "/" && file == proc.DescriptorPath(last) {
+		p.FD = last // no path is looked up, because even / and /proc can hang
+	} else {
+		p.Steps = append(p.Steps,
+			sys.Call{Nr: unix.SYS_CHDIR, Mem: []sys.Memory{{Arg: 0, Data: append([]byte(s.Dir), 0)}}})
+	}
 	pid, pidfd, err = sys.Start(&p)
 	var e *sys.StepError
 	switch {
 	case !errors.As(err, &e):
-	case e.Step == chdir:
+	case e.Step == chdir && p.FD == 0:
 		err = &proc.Failure{Op: "chdir", Path: s.Dir, Errno: e.Errno}
 	case e.Step < chdir:
 		err = &proc.Failure{Op: "assume the caller's credentials", Path: s.Argv[0], Errno: e.Errno}

@@ -7,7 +7,8 @@
 // process is killed.
 //
 // A new process assumes its caller's user and privileges in a series of steps (proc.Spec.Steps), and exits if any step
-// fails. It shares the daemon's memory until it executes its program (sys.Start).
+// fails. It shares the daemon's memory until it executes its program (sys.Start). That program is normally a
+// trampoline, so the daemon never waits for the command's file systems.
 //
 // Run uses one dedicated thread. The umask and nice value are per-thread here, and the process-wide resource limits
 // can be changed around a fork only while no other thread forks.

@@ -19,6 +19,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
+	"ssi/vproc/trampoline"
 )
 
 // listenFD is the descriptor of the listening socket, which PID 1 passes.
@@ -198,8 +199,8 @@ func (s *server) receive(fd int) (spec *proc.Spec, files []int, err error) {
 }
 
 // filesOf is how many files of the process come with a request at least: 0, 1, 2 and, for a session,
-// the leader's control socket. After them there may be the terminal of the session, if that is not 0, and the
-// directory of a cgroup.
+// the leader's control socket. After them there may be a trampoline or the terminal of the session, if that is
+// not 0, and the directory of a cgroup.
 func filesOf(s *proc.Spec) int {
 	if s.Session {
 		return 4
@@ -251,19 +252,23 @@ func (s *server) spawn(spec *proc.Spec, files []int) (pid int32, pidfd int, f *p
 	if err := s.enterCgroup(cgroup); err != nil {
 		return 0, -1, failure("cgroup", spec, err)
 	}
-	restore, f := s.impose(spec)
-	defer restore()
-	if f != nil {
-		return 0, -1, f
-	}
-	run := *spec
+	run, terminal := *spec, terminalOf(files)
 	if spec.Session {
 		place := placeForeground
 		if spec.Background {
 			place = placeBackground
 		}
-		run.Argv, run.Path = append([]string{s.exe, SessionRole, place, strconv.Itoa(terminalOf(files)), spec.Path},
+		run.Argv, run.Path = append([]string{s.exe, SessionRole, place, strconv.Itoa(terminal), spec.Path},
 			spec.Argv...), ""
+		if t, wrapped, err := trampoline.New(&run, len(files), controlFD); err == nil { // or start it directly
+			defer func() { _ = t.File.Close() }()
+			run, files = *wrapped, append(slices.Clip(files), int(t.File.Fd()))
+		}
+	}
+	restore, f := s.impose(spec)
+	defer restore()
+	if f != nil {
+		return 0, -1, f
 	}
 	back, f := s.enterView(spec)
 	if f != nil {
@@ -271,7 +276,7 @@ func (s *server) spawn(spec *proc.Spec, files []int) (pid int32, pidfd int, f *p
 	}
 	n := 0
 	f = create(&run, func(file string, argv []string) (err error) {
-		n, pidfd, err = start(&run, files, file, argv)
+		n, pidfd, err = start(&run, files, terminal, file, argv)
 		return err
 	})
 	back()

@@ -1,7 +1,6 @@
 package standin
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -12,22 +11,20 @@ import (
 
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/trampoline"
 )
 
 // Descriptors of a stand-in that becomes a process; see ensureRoot.
 const (
-	daemonFD = 3 // pidfd of this process
-	firstFD  = 4 // to 6: those of the command
-	statusFD = 7 // close-on-exec: says by its end that the program runs
+	daemonFD  = 3 // pidfd of this process
+	firstFD   = 4 // to 6: those of the command
+	statusFD  = 7 // close-on-exec: says by its end that the program runs
+	programFD = 8
+	selfFD    = 9 // pidfd of the placeholder
 )
 
-// topRoot is the root of users, also for a stand-in that was made before a shared root was mounted over its own: a
-// path crosses mounts after "..", and not where it begins.
-const topRoot = "/.."
-
 // become has a stand-in become the process of s.
-func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Family,
-	files []*os.File) (*os.File, error) {
+func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File) (*os.File, error) {
 	if leader := m.all[s.Place.Session]; s.Session && !s.Background && leader != nil && leader != p {
 		if err := m.foreground(leader, s.Place.Group); err != nil {
 			return nil, err
@@ -38,7 +35,7 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Fam
 		return nil, err
 	}
 	defer func() { _ = r.Close() }()
-	err = m.prepare(p, s, files, w)
+	err = m.prepare(p, s, append(files[:3:3], w, family.Program))
 	_ = w.Close()
 	if err == nil && family.Undo != nil {
 		err = family.Undo(m.semop(p))
@@ -46,25 +43,10 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Fam
 	if err != nil {
 		return nil, err
 	}
-	command := s.Command()
 	sh := m.sheet()
 	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
-	words, env, shell := sh.each(s.Argv), sh.texts(s.Env), sh.text("/bin/sh")
-	argv := sh.pointers(words)
-	var tries []try
-	for _, file := range command.Files {
-		name := sh.text(file)
-		t := try{file: file, direct: sh.order(0, unix.SYS_EXECVE, name, argv, env)}
-		if command.Shell {
-			script := sh.pointers(append([]uint64{shell, name}, words[1:]...))
-			t.shell = sh.add(sys.Order{Nr: unix.SYS_EXECVE, Args: [6]uint64{shell, script, env}, After: unix.ENOEXEC})
-		}
-		tries = append(tries, t)
-	}
-	cwd := int64(unix.AT_FDCWD)
-	for i, t := range tries { // with a slash at its end, only what is there and no directory is ENOTDIR
-		tries[i].kind = sh.order(0, unix.SYS_FACCESSAT, uint64(cwd), sh.text(t.file+"/"), unix.F_OK)
-	}
+	exec := sh.order(0, unix.SYS_EXECVEAT, programFD, sh.text(""), sh.texts(s.Argv), sh.texts(s.Env),
+		unix.AT_EMPTY_PATH)
 	// The status pipe has no reader if the daemon has crashed.
 	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_BLOCK, sh.put(uint64Bytes(1<<(unix.SIGPIPE-1))), 0, 8)
 	sh.order(0, unix.SYS_WRITE, statusFD, sh.text("f"), 1)
@@ -81,17 +63,15 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Fam
 		_ = pidfd.Close()
 		return nil, err
 	}
-	end := time.Now().Add(orderTime)
-	if d, ok := ctx.Deadline(); ok {
-		end = d
-	}
-	_ = r.SetReadDeadline(end)
+	_ = r.SetReadDeadline(time.Now().Add(orderTime))
 	_, err = io.ReadFull(r, make([]byte, 1))
 	switch {
 	case errors.Is(err, io.EOF):
 		return pidfd, nil
 	case err == nil:
-		err = m.why(&command, tries)
+		_, e, _ := m.arena.Result(exec)
+		command := s.Command()
+		err = command.Next(command.NotFound(), command.Name, e)
 	}
 	_ = pidfd.Close()
 	return nil, err
@@ -112,12 +92,12 @@ func (m *Maker) semop(p *standin) sys.Semop {
 	}
 }
 
-// prepare gives p all of s but the program; w is the status pipe's end.
-func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File, w *os.File) error {
+// prepare gives p all of s but the program. files become its descriptors from firstFD to programFD.
+func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File) error {
 	sh := m.sheet()
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, 1<<32-1, 0)
 	needed := []int{sh.order(sys.Needed, unix.SYS_PIDFD_OPEN, uint64(os.Getpid()))}
-	for _, f := range append(files[:3:3], w) {
+	for _, f := range files {
 		if err := sys.Control(f, func(fd int) error {
 			needed = append(needed, sh.order(sys.Needed, unix.SYS_PIDFD_GETFD, daemonFD, uint64(fd)))
 			return nil
@@ -125,10 +105,14 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File, w *os.File) 
 			return err
 		}
 	}
+	needed = append(needed, sh.order(sys.Needed, unix.SYS_PIDFD_GETFD, daemonFD, uint64(p.pidfd)))
 	for i := range uint64(3) {
 		needed = append(needed, sh.order(sys.Needed, unix.SYS_DUP3, firstFD+i, i, 0))
 	}
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, statusFD-1, 0)
+	if s.Path == proc.DescriptorPath(trampoline.FD) {
+		needed = append(needed, sh.order(sys.Needed, unix.SYS_DUP3, programFD, trampoline.FD, 0))
+	}
 	if s.Session && s.Place.Session == p.pid {
 		needed = append(needed, sh.order(sys.Needed, unix.SYS_IOCTL, 0, unix.TIOCSCTTY, 0))
 	}
@@ -141,11 +125,11 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File, w *os.File) 
 			sh.order(0, unix.SYS_RT_SIGACTION, uint64(sig+1), sh.put(append(ignore, make([]byte, 24)...)), 0, 8)
 		}
 	}
-	sh.order(0, unix.SYS_CHROOT, sh.text(topRoot))
+	// A shared root may have been mounted over the placeholder's. Unlike chroot(2), this asks no file system.
+	needed = append(needed, sh.order(sys.Needed, unix.SYS_SETNS, selfFD, unix.CLONE_NEWNS))
 	for _, step := range s.Steps() {
 		needed = append(needed, sh.call(step))
 	}
-	chdir := sh.order(sys.Needed, unix.SYS_CHDIR, sh.text(s.Dir))
 	if err := m.carryOut(p, sh); err != nil {
 		return err
 	}
@@ -153,9 +137,6 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File, w *os.File) 
 		if _, e, ran := m.arena.Result(i); e != 0 || !ran {
 			return unplaceable("step %d of %s: %w", i, p, e)
 		}
-	}
-	if _, e, _ := m.arena.Result(chdir); e != 0 {
-		return &proc.Failure{Op: "chdir", Path: s.Dir, Errno: e}
 	}
 	return nil
 }
@@ -177,29 +158,4 @@ func (m *Maker) limits(sh *sheet, s *proc.Spec) {
 			After: unix.EPERM,
 		})
 	}
-}
-
-// try is one file that the command may mean, and the orders that try it.
-type try struct {
-	file          string
-	direct, shell int // shell is 0 if there is none
-	kind          int // asks whether it is a file
-}
-
-// why tells as execvp(3) does why none of the files was executed.
-func (m *Maker) why(c *proc.Command, tries []try) *proc.Failure {
-	f := c.NotFound()
-	for _, t := range tries {
-		if _, e, _ := m.arena.Result(t.kind); c.Searched && e != unix.ENOTDIR {
-			continue
-		}
-		_, e, _ := m.arena.Result(t.direct)
-		if _, se, ran := m.arena.Result(t.shell); t.shell > 0 && ran {
-			e = se
-		}
-		if f = c.Next(f, t.file, e); f.Final() {
-			break
-		}
-	}
-	return f
 }

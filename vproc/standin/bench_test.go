@@ -33,7 +33,7 @@ func BenchmarkCreate(b *testing.B) {
 		testkit.Must(b, err)
 		defer func() { m.Close(); reapAll() }()
 		for b.Loop() {
-			_, pidfd, err := m.Create(b.Context(), spec(home(40001, 40001)), Family{}, files)
+			_, pidfd, err := createCommand(b, m, spec(home(40001, 40001)), files)
 			testkit.Must(b, err)
 			_ = pidfd.Close()
 			<-exits

@@ -8,7 +8,7 @@
 //
 // The spawn daemon creates the root placeholder, from which all others inherit the users' mount namespace and seccomp
 // filter. Maker.Create first creates the missing relatives and the process itself as placeholders. It then instructs
-// the process to assume the command's descriptors, limits and credentials and to execute the command. When a
+// the process to assume the command's descriptors, limits and credentials and to execute a trampoline. When a
 // represented process arrives on this node, its placeholder is converted in the same way. A session leader, or a
 // process whose parent on the home node is init, is a child of the local PID 1, which reports its exit. Other exits
 // are reported by the parent placeholder and by Config.Exited.

@@ -19,6 +19,9 @@ type Family struct {
 	Ancestors []proc.Place
 	// Children get mirrors, unless they are here: stand-ins that end, stop and go on when Mirror says so.
 	Children []proc.Place
+	// Program is the file that the process executes, in the root directory. It must be in memory, because the Maker
+	// waits for the execution. It stays open as trampoline.FD if Spec.Path names that descriptor.
+	Program *os.File
 	// Undo, if not nil, gives the process its SEM_UNDO adjustments just before it executes its program.
 	Undo func(sys.Semop) error
 	// BeforeExec, if not nil, is called when only the execution of the program remains, with the pidfd that Create

@@ -51,7 +51,7 @@ func TestNotTraceable(t *testing.T) {
 	k.m.mu.Lock()
 	p, err := k.m.settle(t.Context(), s, null)
 	if err == nil {
-		err = k.m.prepare(p, s, []*os.File{null, null, null}, null)
+		err = k.m.prepare(p, s, []*os.File{null, null, null, null, null})
 	}
 	if err == nil {
 		if err := look(); !errors.Is(err, unix.EACCES) {

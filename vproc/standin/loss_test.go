@@ -99,7 +99,7 @@ func TestMany(t *testing.T) {
 		g.Go(func() {
 			r, w, _ := os.Pipe()
 			null, _ := os.Open(os.DevNull)
-			_, pidfd, err := k.m.Create(t.Context(), &proc.Spec{Argv: []string{"sh", "-c", who + "; exec sleep 1000"}, Env: []string{"PATH=/usr/bin:/bin"}, Dir: "/", Place: p}, Family{}, []*os.File{null, w, null})
+			_, pidfd, err := createCommand(t, k.m, &proc.Spec{Argv: []string{"sh", "-c", who + "; exec sleep 1000"}, Env: []string{"PATH=/usr/bin:/bin"}, Dir: "/", Place: p}, []*os.File{null, w, null})
 			_, _ = w.Close(), null.Close()
 			if err != nil {
 				got[i] = err.Error()

@@ -85,6 +85,7 @@ type Maker struct {
 	memory  *os.File // the arena
 	reports *os.File // what stand-ins write, and this reads
 	toUs    *os.File // the other end
+	dev     *os.File // the directory /dev, because looking it up in a shared root can block
 	ended   ended
 	wake    chan struct{} // of capacity 1: something ended
 	stop    chan struct{}
@@ -109,10 +110,13 @@ func New(c Config) (*Maker, error) {
 	}
 	err := m.openFiles()
 	if err == nil {
+		m.dev, err = os.Open("/dev")
+	}
+	if err == nil {
 		m.arena, err = unix.Mmap(int(m.memory.Fd()), 0, sys.ArenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	}
 	if err != nil {
-		_, _, _ = m.memory.Close(), m.reports.Close(), m.toUs.Close() // some may be nil
+		_, _, _, _ = m.memory.Close(), m.reports.Close(), m.toUs.Close(), m.dev.Close() // some may be nil
 		return nil, fmt.Errorf("memory and reports of placeholder processes: %w", err)
 	}
 	if c.Keeper == nil {
@@ -135,6 +139,7 @@ func (m *Maker) Close() {
 	_ = m.reports.Close()
 	m.wg.Wait()
 	_ = m.toUs.Close()
+	_ = m.dev.Close()
 	_ = m.memory.Close()
 	_ = unix.Munmap(m.arena)
 }
@@ -143,10 +148,10 @@ func (m *Maker) Close() {
 // with s.Session the last is a terminal, which becomes that of its session: a fourth, or
 // all three are this terminal. pidfd is
 // the caller's to close. *Unplaceable tells that nothing was made, *proc.Failure
-// why the command could not be executed.
+// why family.Program could not be executed.
 func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 	files []*os.File) (pid int32, pidfd *os.File, err error) {
-	if err := m.refuses(s, files); err != nil {
+	if err := m.refuses(s, family, files); err != nil {
 		return 0, nil, err
 	}
 	m.mu.Lock()
@@ -157,7 +162,7 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 	tty := m.terminals
 	p, err := m.settleAll(ctx, s, family, files[len(files)-1])
 	if err == nil {
-		pidfd, err = m.become(ctx, p, s, family, files)
+		pidfd, err = m.become(p, s, family, files)
 	}
 	if err == nil {
 		if err = family.Whole(p.pid); err != nil {
@@ -200,7 +205,7 @@ func (m *Maker) Stands(pid int32) bool {
 }
 
 // refuses tells why s is not tried.
-func (m *Maker) refuses(s *proc.Spec, files []*os.File) error {
+func (m *Maker) refuses(s *proc.Spec, family Family, files []*os.File) error {
 	switch {
 	case s.Place.PID == 0:
 		return unplaceable("no PID was requested")
@@ -208,8 +213,8 @@ func (m *Maker) refuses(s *proc.Spec, files []*os.File) error {
 		return unplaceable("%d files, needs 3", len(files))
 	case len(files) == 4 && s.Place.Session == s.Place.PID:
 		return unplaceable("it is a session leader, but none of its files is a terminal")
-	case len(sys.Hollow()) == 0:
-		return unplaceable("placeholder processes are not supported on this architecture")
+	case len(sys.Hollow()) == 0 || family.Program == nil:
+		return unplaceable("placeholder processes are not supported on this machine")
 	case slices.ContainsFunc(append(s.Place.Kin(), s.Place.PID), ofNoNode):
 		return unplaceable("one of its IDs is outside every node's PID range: %+v", s.Place)
 	case m.c.LocalView != "" && valueOf(s.Env, m.c.LocalView) != "":

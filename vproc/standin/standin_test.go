@@ -21,6 +21,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
+	"ssi/vproc/trampoline"
 )
 
 // The tests run as PID 1 of a PID namespace of their own, where PIDs are as large as
@@ -147,6 +148,16 @@ func home(pid, group int32) proc.Place {
 	return proc.Place{PID: pid, Parent: 40000, ParentGroup: 40000, ParentSession: 40000, Group: group, GroupParent: 40000, Session: 40000}
 }
 
+// createCommand calls Create with a trampoline for s.
+func createCommand(t testing.TB, m *Maker, s *proc.Spec, files []*os.File) (int32, *os.File, error) {
+	program, run, err := trampoline.New(s, trampoline.FD, 0)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer program.File.Close()
+	return m.Create(t.Context(), run, Family{Program: program.File}, files)
+}
+
 func (k *kit) try(s *proc.Spec) (*command, error) {
 	k.Helper()
 	inR, inW, err := os.Pipe()
@@ -162,7 +173,7 @@ func (k *kit) try(s *proc.Spec) (*command, error) {
 		s.Env = []string{"PATH=/usr/bin:/bin"}
 	}
 	c := &command{kit: k, in: inW, out: outR}
-	c.pid, c.pidfd, err = k.m.Create(k.Context(), s, Family{}, []*os.File{inR, outW, outW})
+	c.pid, c.pidfd, err = createCommand(k, k.m, s, []*os.File{inR, outW, outW})
 	k.Cleanup(func() { _ = inW.Close(); _ = outR.Close() })
 	if err == nil {
 		k.Cleanup(func() {
@@ -306,32 +317,15 @@ grep -c 'arena\|memfd' /proc/$$/maps; for f in /proc/$$/fd/*; do readlink $f; do
 
 func TestNotExecuted(t *testing.T) {
 	k := start(t)
-	dir := t.TempDir()
-	script := dir + "/script"
-	testkit.Must(t, os.WriteFile(script, []byte("echo $0 $1\n"), 0o755))
-	for _, c := range []struct {
-		argv []string
-		dir  string
-		uid  uint32
-		want proc.Failure
-	}{
-		{[]string{"no-such-command"}, "/", 0, proc.Failure{Op: "exec", Path: "no-such-command", Errno: unix.ENOENT}},
-		{[]string{"/no/such"}, "/", 0, proc.Failure{Op: "exec", Path: "/no/such", Errno: unix.ENOENT}},
-		{[]string{"/etc/passwd"}, "/", 0, proc.Failure{Op: "exec", Path: "/etc/passwd", Errno: unix.EACCES}},
-		{[]string{"sh"}, "/no/such", 0, proc.Failure{Op: "chdir", Path: "/no/such", Errno: unix.ENOENT}},
-		{[]string{"sh"}, "/root", 1234, proc.Failure{Op: "chdir", Path: "/root", Errno: unix.EACCES}},
-	} {
-		_, err := k.try(&proc.Spec{Argv: c.argv, Dir: c.dir, UID: c.uid, Place: home(40001, 40001)})
-		var f *proc.Failure
-		if !errors.As(err, &f) || *f != c.want {
-			t.Errorf("%v in %s: %v, want %v", c.argv, c.dir, err, &c.want)
-		}
-		testkit.Eventually(t, "nothing is left of it", func() bool { return unix.Kill(40001, 0) == unix.ESRCH })
+	null, err := os.Open(os.DevNull)
+	testkit.Must(t, err)
+	defer null.Close()
+	s := &proc.Spec{Argv: []string{"null"}, Place: home(40001, 40001)}
+	_, _, err = k.m.Create(t.Context(), s, Family{Program: null}, []*os.File{null, null, null})
+	if f, ok := errors.AsType[*proc.Failure](err); !ok || f.Op != "exec" || f.Errno != unix.EACCES {
+		t.Errorf("got %v, want EACCES from exec", err)
 	}
-	c := k.create(&proc.Spec{Argv: []string{script, "x"}, Place: home(40001, 40001)})
-	if got := c.line(); got != script+" x" {
-		t.Errorf("a script without a first line: %q", got)
-	}
+	testkit.Eventually(t, "nothing is left of it", func() bool { return unix.Kill(40001, 0) == unix.ESRCH })
 }
 
 func TestNoPlace(t *testing.T) {

@@ -22,7 +22,7 @@ func TestTerminal(t *testing.T) {
 		s := shell(p, script)
 		s.Session, s.Background, s.Dir, s.Env = true, background, "/", []string{"PATH=/usr/bin:/bin"}
 		c := &command{kit: k, out: master, in: master}
-		c.pid, c.pidfd, err = k.m.Create(t.Context(), s, Family{}, []*os.File{slave, slave, slave})
+		c.pid, c.pidfd, err = createCommand(t, k.m, s, []*os.File{slave, slave, slave})
 		return master, c, err
 	}
 	master, c, err := open(home(40001, 40001), false, who+"; cut -d' ' -f8 /proc/$$/stat; read x; echo $x; read x")

@@ -18,7 +18,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-const formatVersion = 3
+const formatVersion = 4
 
 // The layout of the memory file. It starts with a header and ends with the description, which is not mapped.
 const (
@@ -52,6 +52,7 @@ const (
 	Slave
 	UnreadInput // the read end of Stdin, after SetHandover
 	Spawn       // the connection to the spawn daemon, until there is a Pidfd
+	Trampoline  // see package trampoline
 	firstStage  // both ends of a staging pipe for each output, and then for the input
 	fileCount   = firstStage + 2*(outputCount+1)
 )

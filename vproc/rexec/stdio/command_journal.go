@@ -16,8 +16,10 @@ import (
 
 // CreateJournal creates a journal for the command's files, through which all data then passes. It must be called
 // before Start. leader reports whether the command uses Control.
-func (c *CommandIO) CreateJournal(description []byte, pidfd *os.File, leader bool) (j *persist.Journal, err error) {
-	files := persist.Files{persist.Pidfd: pidfd, persist.Stderr: c.Err, persist.Master: c.Terminal()}
+func (c *CommandIO) CreateJournal(description []byte, pidfd, trampoline *os.File,
+	leader bool) (j *persist.Journal, err error) {
+	files := persist.Files{persist.Pidfd: pidfd, persist.Trampoline: trampoline,
+		persist.Stderr: c.Err, persist.Master: c.Terminal()}
 	if c.Term == nil {
 		files[persist.Stdin], files[persist.Stdout] = c.in, c.Out
 	}
