@@ -4,7 +4,7 @@
 //
 // With a read token for an inode, the client answers requests without contacting the server and lets the kernel cache
 // attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
-// program continue, and sends the change to the server within a millisecond. The client waits only for operations that
+// program continue, and sends the change to the server within 4 ms. The client waits only for operations that
 // can fail, and for writes to a file that another node has open. Before the first change after a pause, it tells the
 // server to expect changes (announce.go).
 //

@@ -18,6 +18,8 @@ const (
 	// which costs more than a small change does.
 	batchTime = time.Millisecond
 	batchSize = 256 << 10
+	// busyBatchTime replaces batchTime for a batch that directly follows another.
+	busyBatchTime = 4 * time.Millisecond
 	// copySize is up to which size data is copied into the queue, and not written by itself.
 	copySize = 16 << 10
 )
@@ -42,6 +44,7 @@ type Conn struct {
 	tail   []byte // follows the queue
 	queued int    // bytes
 	timed  bool
+	due    time.Time // when timer fires or last fired
 }
 
 // NewConn takes conn.
@@ -169,7 +172,11 @@ func (c *Conn) FlushLater() {
 	if c.queued >= batchSize {
 		c.FlushSoon()
 	} else if !c.timed {
-		c.timed = true
-		c.timer.Reset(batchTime)
+		now, delay := time.Now(), batchTime
+		if gap := now.Sub(c.due); gap >= 0 && gap < busyBatchTime { // a negative gap follows an explicit Flush
+			delay = busyBatchTime
+		}
+		c.timed, c.due = true, now.Add(delay)
+		c.timer.Reset(delay)
 	}
 }
