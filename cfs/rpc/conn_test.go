@@ -17,7 +17,7 @@ func TestBatchDelay(t *testing.T) {
 		for i, step := range []struct{ idle, want time.Duration }{
 			{time.Second, batchTime}, {0, busyBatchTime}, {0, busyBatchTime}, {time.Second, batchTime},
 		} {
-			time.Sleep(step.idle) // advances the fake clock
+			<-time.After(step.idle) // advances the fake clock
 			began := time.Now()
 			sender.Queue([]byte("change"), nil)
 			sender.FlushLater()
