@@ -65,3 +65,19 @@ func TestSpawnKilledInRequest(t *testing.T) {
 	c.ExpectEqual("output", c.Script(1, starters[1]+" echo once | cat"), "once")
 	c.WaitConsoleOutput(2, "cat /run/strace", "killed by SIGKILL")
 }
+
+// TestStartInDeniedDirectory: the working directory is entered as the user, with and without a terminal.
+func TestStartInDeniedDirectory(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	c.Script(1, "mkdir -m 700 /srv/private")
+	terminal := c.OpenTerminal(1)
+	for _, start := range starters {
+		const want = "onnode: node 2: cannot enter the working directory /srv/private: permission denied; " +
+			"use -C DIR to choose another directory"
+		script := "cd /srv/private; setpriv --reuid 1234 --regid 1234 --clear-groups " + start + " true 2>&1 || echo $?"
+		c.ExpectEqual(start, c.Script(1, script), want+"\n126")
+		terminal.Type(script + "\n")
+		terminal.Expect(`(?s)` + want + `\s+126.*READY> $`)
+	}
+}
