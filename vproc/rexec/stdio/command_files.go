@@ -168,6 +168,9 @@ func (f *Files) PeekControl(b []byte) (n int, err error) {
 	if closed == nil {
 		closed = raw.Read(func(fd uintptr) bool {
 			n, _, err = unix.Recvfrom(int(fd), b, unix.MSG_PEEK)
+			if errors.Is(err, unix.ECONNRESET) { // reported once, ahead of the leader's last messages
+				n, _, err = unix.Recvfrom(int(fd), b, unix.MSG_PEEK)
+			}
 			return !errors.Is(err, unix.EAGAIN)
 		})
 	}
