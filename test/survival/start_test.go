@@ -1,6 +1,7 @@
 package survival_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/test/harness"
@@ -79,5 +80,16 @@ func TestStartInDeniedDirectory(t *testing.T) {
 		c.ExpectEqual(start, c.Script(1, script), want+"\n126")
 		terminal.Type(script + "\n")
 		terminal.Expect(`(?s)` + want + `\s+126.*READY> $`)
+	}
+}
+
+// TestStartErrorsReachTerminal: no error message is lost, although any pending signal interrupts a write to a terminal.
+func TestStartErrorsReachTerminal(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2)
+	out := c.OpenTerminal(1).Command("for i in {1..200}; do " +
+		"setpriv --reuid 1234 --regid 1234 --clear-groups onnode -C /missing 2 true; done")
+	if n := strings.Count(out, "cannot enter the working directory"); n != 200 {
+		t.Errorf("%d of 200 messages arrived", n)
 	}
 }

@@ -171,8 +171,7 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 		h.p.Release()
 		return nil
 	case err != nil && !poll.Closed(h.p.Done()):
-		stderr := interruptible{file: h.files[2], giveUp: h.ending}
-		h.asUser(func() { _, _ = io.WriteString(stderr, h.errorLine(status, err)) })
+		h.printError(h.errorLine(status, err))
 		if h.Migrated {
 			status.Signal = unix.SIGKILL
 		}
@@ -275,6 +274,15 @@ func (h *hostedCaller) runCaller() (ExitStatus, error) {
 		}
 	})
 	return h.run(ctx)
+}
+
+// printError writes to the surrogate's stderr after the caller has ended. Signals are no longer handled then, so it
+// waits only briefly for room.
+func (h *hostedCaller) printError(line string) {
+	ctx, cancel := context.WithTimeout(h.host.ctx, protocol.GraceTimeout)
+	defer cancel()
+	stderr := interruptible{file: h.files[2], giveUp: func() bool { return ctx.Err() != nil }}
+	h.host.asUser(ctx.Done(), h.User, func() { _, _ = io.WriteString(stderr, line) })
 }
 
 // errorLine formats the message for a command that could not be run or was lost.
