@@ -68,7 +68,7 @@ func (t *Transport) CheckPath(n id.Node) {
 	t.spawn(func() {
 		defer p.checking.Store(false)
 		for {
-			narrow := p.life.Load().Member && isNarrow(p.narrow.Load(), p.echo)
+			narrow := p.life.Load().Member && isNarrow(p.narrow.Load(), t.limits.DialTimeout, p.echo)
 			if was := p.narrow.Swap(narrow); narrow && !was {
 				t.cfg.Log.Warn("the network drops large packets; using small ones", "op", "dial", "peer", n)
 				p.kick()
@@ -81,13 +81,17 @@ func (t *Transport) CheckPath(n id.Node) {
 }
 
 // isNarrow decides whether a path drops large packets. Successes with small packets must alternate with timeouts of
-// large ones, which neither an outage nor a busy peer explains.
-func isNarrow(was bool, echo func(small bool) error) bool {
+// large ones, which an outage does not explain. They must take at most half of the timeout, because a busy peer that
+// needs nearly all of it produces the same sequence by chance.
+func isNarrow(was bool, timeout time.Duration, echo func(small bool) error) bool {
 	if was {
 		return echo(false) != nil
 	}
 	for range 2 {
-		if !timedOut(echo(false)) || echo(true) != nil {
+		if !timedOut(echo(false)) {
+			return false
+		}
+		if start := time.Now(); echo(true) != nil || time.Since(start) > timeout/2 {
 			return false
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"io"
 	"os"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"ssi/internal/testkit"
 )
@@ -25,7 +27,7 @@ func TestIsNarrow(t *testing.T) {
 		{"repaired", true, false, []error{nil}},
 	} {
 		calls := 0
-		got := isNarrow(test.was, func(small bool) error {
+		got := isNarrow(test.was, time.Hour, func(small bool) error {
 			if calls++; small != (calls%2 == 0) {
 				t.Errorf("%s: echo %d has the wrong size", test.name, calls)
 			}
@@ -35,6 +37,24 @@ func TestIsNarrow(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
 		}
 	}
+}
+
+// TestBusyPeerIsNotNarrow: the echoes of a peer that needs about as long as the timeout can alternate by chance.
+func TestBusyPeerIsNotNarrow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for took, want := range map[time.Duration]bool{600 * time.Millisecond: true, 2 * time.Second: false} {
+			got := isNarrow(false, 3*time.Second, func(small bool) error {
+				if !small {
+					return os.ErrDeadlineExceeded
+				}
+				<-time.After(took)
+				return nil
+			})
+			if got != want {
+				t.Errorf("small packets return after %v: got %v, want %v", took, got, want)
+			}
+		}
+	})
 }
 
 func TestEchoStream(t *testing.T) {
