@@ -6,11 +6,14 @@ import (
 	"strings"
 )
 
-// Emulated is what the command line of a kernel begins with when its processor is emulated. The check of the timer
-// panics when others want this computer. The self-tests of ciphers take a quarter of the time to boot, and guards
-// against spying a twentieth. QEMU translates a library anew at each address that it has: with random ones, programs
-// take four times as long to start.
-const Emulated = "no_timer_check mitigations=off norandmaps cryptomgr.notests " +
+// Emulated is the start of the kernel command line for an emulated CPU:
+//   - The timer check panics on a busy host.
+//   - With high-resolution timers, the Go runtime's monitor thread wakes after 20 µs, which is less than an emulated
+//     context switch takes. It then uses a quarter of each daemon's CPU time.
+//   - Cipher self-tests take a quarter of the boot time, and CPU mitigations a twentieth.
+//   - QEMU translates a library again for each load address, so programs with random addresses take four times as
+//     long to start.
+const Emulated = "no_timer_check highres=off mitigations=off norandmaps cryptomgr.notests " +
 	"initcall_blacklist=crypto_kdf108_init,jent_mod_init"
 
 // files are the descriptors that QEMU inherits, by their numbers there.
