@@ -16,6 +16,7 @@ func TestFileLocks(t *testing.T) {
 	c.Subtest("a plain onnode is killed", lockOutlivesPlainCaller)
 	c.Subtest("mapped beside onnode", lockedMemoryIsMapped)
 	c.Subtest("directory on two nodes", directoryLockedTwice)
+	c.Subtest("FIFO on two nodes", fifoLockedTwice)
 	c.Subtest("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.Subtest("32-bit inode numbers in proc", smallProcInodes)
 	c.Subtest("released beside onnode", lockReleasedBySharer)
@@ -145,6 +146,19 @@ func directoryLockedTwice(c *harness.Cluster) {
 	c.WaitOutput(1, "ssi status", `"/srv/spool" is locked by process`)
 	c.Expect(nil, "lslocks -nro MODE,PATH | grep spool | sort -r", "^WRITE /srv/spool\nREAD /srv/spool\n$")
 	c.Script(1, "touch /srv/spool/done")
+	c.WaitOutput(1, "ssi status | grep -c 'is locked by'", "0")
+}
+
+func fifoLockedTwice(c *harness.Cluster) {
+	const hold = `/usr/bin/python3 -Sc 'import fcntl, os, sys, time
+fcntl.lockf(os.open("/srv/queue", getattr(os, sys.argv[1])), fcntl.LOCK_EX)
+while not os.path.exists("/srv/queue.done"): time.sleep(0.2)' `
+	c.Script(1, "mkfifo /srv/queue")
+	c.StartJob(1, "fifo-reader", hold+"O_RDWR")
+	c.StartJob(2, "fifo-writer", hold+"O_WRONLY")
+	c.WaitOutput(1, "ssi status", `"/srv/queue" is locked by process`)
+	c.Expect(nil, "lslocks -nro TYPE,MODE,PATH | grep /srv/queue", "^(POSIX WRITE /srv/queue\n){2}$")
+	c.Script(1, "touch /srv/queue.done")
 	c.WaitOutput(1, "ssi status | grep -c 'is locked by'", "0")
 }
 

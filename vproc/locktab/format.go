@@ -30,16 +30,21 @@ func devicesOf(mounts []proc.Mount, shared []string) devices {
 	return all
 }
 
-// parseFlocks returns the granted flock(2) locks that a proc_locks(5) lists on the given devices.
-func parseFlocks(text string, on devices) (locks []api.FileLock) {
+// parseLocks returns the granted locks that a proc_locks(5) lists on the given devices.
+func parseLocks(text string, on devices) (locks []api.FileLock) {
 	for line := range strings.Lines(text) {
 		for mount, device := range on {
-			l := api.FileLock{Mount: mount, CFSLock: api.CFSLock{Flock: true, End: math.MaxInt64}}
-			var number int
-			var mode string
-			_, err := fmt.Sscanf(line, "%d: FLOCK ADVISORY %s %d "+device+":%d", &number, &mode, &l.PID, &l.Inode)
+			l := api.FileLock{Mount: mount, CFSLock: api.CFSLock{End: math.MaxInt64}}
+			var number, pid int
+			var kind, mode, end string
+			_, err := fmt.Sscanf(line, "%d: %s ADVISORY %s %d "+device+":%d %d %s",
+				&number, &kind, &mode, &pid, &l.Inode, &l.Start, &end)
+			if err == nil && end != "EOF" {
+				l.End, err = strconv.ParseUint(end, 10, 64)
+			}
 			if err == nil {
-				l.Write = mode == "WRITE"
+				l.Flock, l.Write = kind == "FLOCK", mode == "WRITE"
+				l.PID = uint32(max(pid, 0)) // an open file description lock has -1
 				locks = append(locks, l)
 			}
 		}

@@ -10,13 +10,18 @@ import (
 
 const kernelLocks = `1: FLOCK  ADVISORY  WRITE 7 00:2a:12 0 EOF
 1: -> FLOCK  ADVISORY  WRITE 8 00:2a:12 0 EOF
-2: POSIX  ADVISORY  READ 7 00:2a:12 0 EOF
+2: POSIX  ADVISORY  READ 7 00:2a:12 3 9
+3: OFDLCK ADVISORY  WRITE -1 00:2a:12 10 EOF
 4: FLOCK  ADVISORY  READ 9 00:2ab:13 0 EOF
 `
 
-func TestParseFlocks(t *testing.T) {
-	want := []api.FileLock{{Mount: "/", Inode: 12, CFSLock: api.CFSLock{End: math.MaxInt64, PID: 7, Write: true, Flock: true}}}
-	if got := parseFlocks(kernelLocks, devices{"/": "00:2a"}); !slices.Equal(got, want) {
+func TestParseLocks(t *testing.T) {
+	want := []api.FileLock{
+		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{End: math.MaxInt64, PID: 7, Write: true, Flock: true}},
+		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{Start: 3, End: 9, PID: 7}},
+		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{Start: 10, End: math.MaxInt64, Write: true}},
+	}
+	if got := parseLocks(kernelLocks, devices{"/": "00:2a"}); !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -83,14 +83,14 @@ func (t *Table) File(ctx context.Context) ([]byte, error) {
 	return appendLocks(kernel, locks, devicesOf(mounts, t.c.Shared())), nil
 }
 
-// nodeLocal returns the flock(2) locks that this kernel holds on shared file systems.
+// nodeLocal returns the locks that this kernel holds on shared file systems.
 func (t *Table) nodeLocal() ([]api.FileLock, error) {
 	text, err := os.ReadFile(kernelFile)
 	if len(text) == 0 {
 		return nil, err
 	}
 	mounts, err := t.c.Mounts()
-	return parseFlocks(string(text), devicesOf(mounts, t.c.Shared())), err
+	return parseLocks(string(text), devicesOf(mounts, t.c.Shared())), err
 }
 
 // managed returns the locks that the daemons of this node report.

@@ -14,11 +14,11 @@ import (
 	"ssi/internal/retry"
 )
 
-// checkInterval is how often Run reads the kernel's locks. It asks other nodes only while this one has a directory of
-// a shared file system locked.
+// checkInterval is how often Run reads the kernel's locks. It asks other nodes only while this one has a directory or
+// special file of a shared file system locked.
 const checkInterval = 5 * time.Second
 
-// Status warns if this node and another one held conflicting locks on a directory at the last check.
+// Status warns if this node and another one held conflicting locks on a directory or special file at the last check.
 func (t *Table) Status() api.PartInfo { return *t.warning.Load() }
 
 // Run keeps Status up to date until ctx ends. It always returns nil.
@@ -26,9 +26,9 @@ func (t *Table) Run(ctx context.Context) error {
 	for range retry.Until(ctx, checkInterval, checkInterval) {
 		now, err := t.check(ctx)
 		if err != nil { // the last result stands
-			t.c.Log.Debug("cannot compare directory locks", "op", "locks", "err", err)
+			t.c.Log.Debug("cannot compare node-local locks", "op", "locks", "err", err)
 		} else if last := t.warning.Swap(&now); now.Wrong != "" && now != *last {
-			t.c.Log.Warn("a directory is locked on two nodes", "op", "locks", "cause", now.Wrong, "todo", now.Todo)
+			t.c.Log.Warn("a file is locked on two nodes", "op", "locks", "cause", now.Wrong, "todo", now.Todo)
 		}
 	}
 	return nil
@@ -46,7 +46,7 @@ func (t *Table) check(ctx context.Context) (api.PartInfo, error) {
 				return api.PartInfo{
 					Wrong: fmt.Sprintf("%s is locked by process %d here and by process %d on node %d", nameOf(own[i]),
 						own[i].PID, theirs.PID, n),
-					Todo: "lock a regular file: flock on a directory excludes only processes of the same node"}, nil
+					Todo: "lock a regular file: locks on directories, FIFOs and devices are node-local"}, nil
 			}
 		}
 	}
