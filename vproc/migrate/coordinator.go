@@ -236,6 +236,7 @@ func (co *Coordinator) begin(g group) error {
 	}
 	for _, m := range g {
 		co.migrating[m.PID] = true
+		co.c.Places.SetLeaving(m.PID, true)
 	}
 	co.active.Add(g[0].By.UID)
 	return nil
@@ -262,6 +263,7 @@ func (co *Coordinator) end(g group) {
 	defer co.c.Lock.Unlock()
 	for _, m := range g {
 		delete(co.migrating, m.PID)
+		co.c.Places.SetLeaving(m.PID, false)
 	}
 	co.active.Remove(g[0].By.UID)
 }

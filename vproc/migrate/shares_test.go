@@ -6,10 +6,11 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/vproc/place"
 )
 
 func TestMigrationShares(t *testing.T) {
-	co, pid := NewCoordinator(t.Context(), CoordinatorConfig{Lock: new(sync.Mutex)}), id.PID(0)
+	co, pid := NewCoordinator(t.Context(), CoordinatorConfig{Places: place.New(1), Lock: new(sync.Mutex)}), id.PID(0)
 	testkit.CheckShares(t, func(uid uint32) func() {
 		pid++
 		g := group{new(source)}

@@ -11,6 +11,8 @@
 // calls that take PIDs query it. The table survives a node daemon restart: surrogates are recorded in a directory, and
 // the rexecd daemon reports the processes that it runs for other nodes.
 //
+// Around the commit of a migration, no node runs the process. A Search waits for the end of that interval.
+//
 // The package has no goroutines. Table.mu is held while notifying the watcher of a change, so the watcher must not
 // query the table. The table has at most as many entries as the node has processes. The rexecd daemon is a separate
 // process and must never query the table.
@@ -37,13 +39,15 @@ type Table struct {
 	away     map[id.PID]id.Node // surrogates of this node, and where what they stand for lives
 	here     map[id.PID]bool    // processes that live here for surrogates of other nodes
 	standIns map[id.PID]bool
+	arriving map[id.PID]bool // processes that are migrating to this node
+	leaving  map[id.PID]bool // processes that are migrating away
 	watch    func(Snapshot)
 }
 
 // New makes the table of node self.
 func New(self id.Node) *Table {
 	return &Table{self: self, away: map[id.PID]id.Node{}, here: map[id.PID]bool{}, standIns: map[id.PID]bool{},
-		watch: func(Snapshot) {}}
+		arriving: map[id.PID]bool{}, leaving: map[id.PID]bool{}, watch: func(Snapshot) {}}
 }
 
 // Snapshot is where processes live.
@@ -133,6 +137,28 @@ func (t *Table) SetStandIn(pid id.PID, is bool) {
 	set(t.standIns, pid, is)
 }
 
+// SetArriving records whether a process is migrating to this node.
+func (t *Table) SetArriving(pid id.PID, is bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	set(t.arriving, pid, is)
+}
+
+// SetLeaving records whether a process is migrating away from this node.
+func (t *Table) SetLeaving(pid id.PID, is bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	set(t.leaving, pid, is)
+}
+
+// InTransit reports whether a process of another home node is migrating to or from this node. Its absence here then
+// does not mean that it has exited.
+func (t *Table) InTransit(pid id.PID) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return pid.Home() != t.self && (t.arriving[pid] || t.leaving[pid])
+}
+
 func set(m map[id.PID]bool, pid id.PID, is bool) {
 	if is {
 		m[pid] = true
@@ -147,6 +173,7 @@ func (t *Table) ForgetGuests() {
 	defer t.mu.Unlock()
 	clear(t.here)
 	clear(t.standIns)
+	clear(t.arriving)
 	t.changed()
 }
 

@@ -19,7 +19,7 @@ const maxSignal = 64
 // outcome is what became of one target.
 type outcome struct {
 	errno syscall.Errno // what the kernel of the node said
-	moved id.Node       // nothing was done: it lives there
+	moved id.Node       // if not 0, nothing was done, and this is the redirect; see place.Search
 }
 
 // action is a system call for a process, or with a negative number for a group.
@@ -37,6 +37,9 @@ func (r *Reader) act(who sys.Identity, targets []api.ProcessTarget, call action)
 		if out[i].errno, err = r.one(who, t, call); err != nil { // nothing was done to this one
 			return nil, errno.New(errno.Permission, "act for a user", r.self,
 				"user %d: %w; the ssi daemon must run as root", who.EUID, err)
+		}
+		if out[i].errno == unix.ESRCH {
+			out[i].moved = r.transitRedirect(t.PID)
 		}
 	}
 	return out, nil

@@ -15,6 +15,8 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/vproc/place"
 )
 
 // Cluster is what the local side needs to know of the cluster. All methods may
@@ -256,12 +258,7 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 	timeout := nodeTimeout(req.Timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	n := l.owner(ctx, req.Node, req.PID)
-	exists, moved, err := l.existsOn(ctx, n, req.PID, timeout)
-	if err == nil && moved != 0 {
-		n = moved
-		exists, _, err = l.existsOn(ctx, n, req.PID, timeout)
-	}
+	n, exists, err := l.find(ctx, l.owner(ctx, req.Node, req.PID), req.PID, timeout)
 	if err != nil && req.Retry {
 		if _, down := l.choose("where", n); down == nil {
 			return n, errno.New(errno.Timeout, "", 0, "%w", err)
@@ -273,7 +270,25 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 	return n, err
 }
 
-// existsOn reports whether node n has a process, or where it lives.
+// find searches for a process, beginning at node n. It returns the last node that it asked.
+func (l *Local) find(ctx context.Context, n id.Node, pid id.PID, timeout time.Duration) (id.Node, bool, error) {
+	for search := (place.Search{First: n}); ; {
+		exists, redirect, err := l.existsOn(ctx, n, pid, timeout)
+		if exists || err != nil {
+			return n, exists, err
+		}
+		next, inTransit := search.Next(n, redirect)
+		if next == 0 {
+			return n, false, nil
+		}
+		if inTransit && retry.Pause(ctx, place.TransitPause) != nil {
+			return n, false, errno.New(errno.Timeout, "where", n, "process %d is still migrating; try again", pid)
+		}
+		n = next
+	}
+}
+
+// existsOn reports whether node n has a process. If not, it returns the node's redirect.
 func (l *Local) existsOn(ctx context.Context, n id.Node, pid id.PID, timeout time.Duration) (bool, id.Node, error) {
 	if _, err := l.choose("where", n); err != nil {
 		return false, 0, err

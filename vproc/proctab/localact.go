@@ -15,6 +15,8 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/vproc/place"
 )
 
 func (l *Local) signal(ctx context.Context, c *api.Call, req api.SignalProcesses) error {
@@ -79,15 +81,17 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 		return err
 	}
 	results := make([]api.ProcessResult, len(ts))
+	searches := make([]place.Search, len(ts))
 	todo := map[id.Node][]int{}
 	for i, t := range ts {
 		results[i] = api.ProcessResult{Node: l.owner(ctx, t.Node, t.PID), PID: t.PID}
+		searches[i].First = results[i].Node
 		for _, n := range l.nodesOf(t, results[i].Node) {
 			todo[n] = append(todo[n], i)
 		}
 	}
-	merge := newMerger(results)
-	for hops := 0; len(todo) > 0; hops++ {
+	merge, giveUp := newMerger(results), time.Now().Add(timeout)
+	for len(todo) > 0 {
 		nodes := slices.Sorted(maps.Keys(todo))
 		outs, errs := make([][]outcome, len(nodes)), make([]error, len(nodes))
 		each(ctx, nodes, timeout, func(ctx context.Context, k int, n id.Node) {
@@ -97,29 +101,36 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 			}
 			outs[k], errs[k] = l.actNode(ctx, n, part, d)
 		})
-		next := map[id.Node][]int{}
+		next, pause := map[id.Node][]int{}, false
 		for k, n := range nodes {
 			for j, i := range todo[n] {
-				switch {
-				case errs[k] != nil:
+				if errs[k] != nil {
 					merge.failed(i, reason(n, timeout, errs[k]))
-				case outs[k][j].moved == 0:
-					merge.done(i, outs[k][j].errno)
-				case hops >= maxHops:
-					merge.failed(i, fmt.Sprintf("node %d: the process is migrating", n))
+					continue
+				}
+				out := outs[k][j]
+				if out.moved == 0 && out.errno != unix.ESRCH {
+					merge.done(i, out.errno)
+					continue
+				}
+				switch to, inTransit := searches[i].Next(n, out.moved); {
+				case to == 0:
+					merge.done(i, unix.ESRCH)
+				case inTransit && time.Now().After(giveUp):
+					merge.failed(i, fmt.Sprintf("node %d: the process is still migrating; try again", n))
 				default:
-					results[i].Node = outs[k][j].moved
-					next[outs[k][j].moved] = append(next[outs[k][j].moved], i)
+					results[i].Node, next[to], pause = to, append(next[to], i), pause || inTransit
 				}
 			}
 		}
-		todo = next
+		if todo = next; pause {
+			if err := retry.Pause(ctx, place.TransitPause); err != nil {
+				return err
+			}
+		}
 	}
 	return c.Reply(api.ProcessResults{Results: results})
 }
-
-// maxHops is how often a target is followed to where it lives.
-const maxHops = 2
 
 // nodesOf is where a target is: a process at its owner, a group anywhere.
 func (l *Local) nodesOf(t api.ProcessTarget, owner id.Node) []id.Node {

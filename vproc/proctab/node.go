@@ -155,13 +155,15 @@ func (n *Node) Where(_ context.Context, req *WhereRequest) (*WhereReply, error) 
 	return &WhereReply{Exists: exists, Moved: uint32(moved)}, nil
 }
 
-// exists reports whether a process has this PID here, or on which other node it
-// lives. Zombies do exist.
+// exists reports whether a process or zombie has this PID here. If not, it returns the redirect; see place.Search.
 func (n *Node) exists(pid id.PID) (here bool, moved id.Node) {
 	if moved = n.reader.lives(pid); moved != 0 {
 		return false, moved
 	}
-	return pid > 0 && !n.reader.hidden(pid) && !errors.Is(unix.Kill(int(pid), 0), unix.ESRCH), 0
+	if pid > 0 && !n.reader.hidden(pid) && !errors.Is(unix.Kill(int(pid), 0), unix.ESRCH) {
+		return true, 0
+	}
+	return false, n.reader.transitRedirect(pid)
 }
 
 // Loads implements the service.

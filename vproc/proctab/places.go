@@ -17,6 +17,8 @@ type Places interface {
 	Hidden(pid id.PID) bool
 	// Lives is the node on which the process of a surrogate lives; 0 for everything else.
 	Lives(pid id.PID) id.Node
+	// InTransit reports whether a process of another home node is migrating to or from this node.
+	InTransit(pid id.PID) bool
 }
 
 func (r *Reader) hidden(pid id.PID) bool { return r.places != nil && r.places.Hidden(pid) }
@@ -28,6 +30,14 @@ func (r *Reader) lives(pid id.PID) id.Node {
 	}
 	if n := r.places.Lives(pid); n != r.self {
 		return n
+	}
+	return 0
+}
+
+// transitRedirect returns the redirect for a process that was not found here; see place.Search.
+func (r *Reader) transitRedirect(pid id.PID) id.Node {
+	if r.places != nil && r.places.InTransit(pid) {
+		return r.self
 	}
 	return 0
 }

@@ -1,12 +1,14 @@
 package proctab
 
 import (
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -24,6 +26,49 @@ type places map[id.PID]id.Node
 func (p places) Hidden(pid id.PID) bool { _, ok := p[pid]; return ok }
 
 func (p places) Lives(pid id.PID) id.Node { return p[pid] }
+
+func (places) InTransit(id.PID) bool { return false }
+
+// arriving is a Places on whose node every process is in transit, until it has been asked for often enough.
+type arriving struct{ left *atomic.Int32 }
+
+func (a arriving) Hidden(id.PID) bool { return a.left.Add(-1) >= 0 }
+
+func (arriving) Lives(id.PID) id.Node { return 0 }
+
+func (arriving) InTransit(id.PID) bool { return true }
+
+// A request for a process in transit waits for its arrival. If time runs out, the process is not reported as absent.
+func TestProcessInTransit(t *testing.T) {
+	needRoot(t)
+	pid := id.PID(sleeper(t, 0).Process.Pid)
+	var left atomic.Int32
+	dial := start(t, map[id.Node]Service{2: nodeOf(t, "/proc", 2, places{pid: 3}), 3: nodeOf(t, "/proc", 3, arriving{&left})})
+	where := func(absences int32, timeout int) (p api.ProcessPlace, err error) {
+		left.Store(absences)
+		err = dial().Call(testContext(t), api.ProcessWhere, api.WhereProcess{PID: pid, Node: 2, Timeout: timeout}, &p)
+		return p, err
+	}
+	signal := func(absences int32, timeout int) api.ProcessResult {
+		left.Store(absences)
+		var r api.ProcessResults
+		testkit.Must(t, dial().Call(testContext(t), api.ProcessSignal,
+			api.SignalProcesses{Targets: []api.ProcessTarget{{PID: pid, Node: 2}}, Timeout: timeout}, &r))
+		return r.Results[0]
+	}
+	if p, err := where(5, api.MaxNodeTimeout); err != nil || p.Node != 3 {
+		t.Errorf("where: %+v, %v", p, err)
+	}
+	if r := signal(5, api.MaxNodeTimeout); r.Node != 3 || r.Errno != 0 || r.Error != "" {
+		t.Errorf("signal: %+v", r)
+	}
+	if p, err := where(math.MaxInt32, 50); err == nil || errno.Is(err, errno.NotFound) {
+		t.Errorf("where, if the process never arrives: %+v, %v", p, err)
+	}
+	if r := signal(math.MaxInt32, 50); r.Errno != 0 || r.Error == "" {
+		t.Errorf("signal, if the process never arrives: %+v", r)
+	}
+}
 
 // procOf is a proc(5) with processes of these PIDs, as their own groups.
 func procOf(t *testing.T, pids ...id.PID) string {

@@ -18,8 +18,9 @@
 //
 // A process runs on its home node, whose PID range contains its PID, unless it was placed on another node
 // (Config.Lives). Both that node and the home node, where a surrogate holds the PID, know the location. Other nodes
-// send the call to the home node, receive a redirect, and resend the call with the same Origin. They follow at most
-// maxMoves redirects. A node that does not have the process returns ESRCH.
+// send the call to the home node, receive a redirect, and resend the call with the same Origin. A node that does not
+// have the process returns ESRCH, or redirects to itself while the process is in transit; the caller then waits and
+// starts again (place.Search).
 //
 // On the home node, the kernel delivers signals directly to the surrogate, which is responsible for forwarding them. A
 // surrogate's calls on itself apply to the surrogate. SIGSTOP, SIGCONT and calls that read or change attributes are

@@ -68,7 +68,7 @@ func parseName(s string) (*entry, bool) {
 
 // openFile opens a pidfd of a process of another node.
 func (m *Remote) openFile(ctx context.Context, r *call.Request, pid id.PID) call.Outcome {
-	reply, at := m.askPlace(ctx, pid, m.place(pid), ask{r: r})
+	reply, at := m.askPlace(ctx, pid, ask{r: r})
 	if at == m.self {
 		return call.Outcome{Continue: true}
 	}

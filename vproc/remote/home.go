@@ -49,14 +49,17 @@ func (m *Remote) ServeCall(ctx context.Context, from id.Node, b []byte) ([]byte,
 	if n, ok := m.elsewhere(a.r); ok {
 		return encodeMoved(n), nil
 	}
-	if !m.mine(a.r, a.file) || m.empty(a.r) {
-		return new(call.Reply{Errno: unix.ESRCH}).Append(nil), nil
-	}
 	var reply call.Reply
-	if a.r.Nr == call.PidfdOpen {
+	switch {
+	case !m.mine(a.r, a.file) || m.empty(a.r):
+		reply.Errno = unix.ESRCH
+	case a.r.Nr == call.PidfdOpen:
 		reply = m.openHere(a.r)
-	} else {
+	default:
 		reply = m.outcome(ctx, a.r, a.file)
+	}
+	if t := a.r.Target(); reply.Errno == unix.ESRCH && t.Kind == call.OfProcess && m.inTransit(id.PID(t.ID)) {
+		return encodeMoved(m.self), nil
 	}
 	return reply.Append(nil), nil
 }

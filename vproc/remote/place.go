@@ -7,11 +7,9 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/vproc/place"
 )
-
-// maxMoves is how many answers that name another node are followed for one call: one
-// is usual, and a second one may be of a node that does not know yet.
-const maxMoves = 2
 
 // place is the node on which a process lives, as far as this one knows: where it was
 // placed, or the one in whose window its PID lies. What is of window 0 is here.
@@ -44,37 +42,47 @@ func (m *Remote) elsewhere(r *call.Request) (n id.Node, ok bool) {
 	return n, n != m.self && (manner(r) != call.Once || !m.answers.knows(r.Origin))
 }
 
-// askPlace has the node where process pid lives execute a call: first n is asked, and
-// then the node that it names. at is the node that replied; if it is this one, there
-// is no reply, and the caller's kernel is to go on.
-func (m *Remote) askPlace(ctx context.Context, pid id.PID, n id.Node, a ask) (reply call.Reply, at id.Node) {
-	gone := call.Reply{Errno: unix.ESRCH}
-	if m.mayBeOrphan(pid) {
+// inTransit reports whether a process that was not found here is migrating to or from this node.
+func (m *Remote) inTransit(pid id.PID) bool { return m.cfg.InTransit != nil && m.cfg.InTransit(pid) }
+
+// askPlace executes a call on the node that runs process pid, and returns that node. If it is this one, there is no
+// reply, and the caller's kernel must execute the call. While the process is in transit, askPlace waits.
+func (m *Remote) askPlace(ctx context.Context, pid id.PID, a ask) (reply call.Reply, at id.Node) {
+	search := place.Search{First: pid.Home()}
+	if m.native(pid) {
+		return call.Reply{}, m.self
+	} else if m.mayBeOrphan(pid) {
 		var unsure bool
-		if n, unsure = m.search(ctx, pid); unsure { // ESRCH would tell the caller that the process has ended
+		if search.First, unsure = m.search(ctx, pid); unsure { // ESRCH would mean that the process has ended
 			return call.Reply{Errno: unix.ETIMEDOUT}, 0
 		}
 	}
-	for range maxMoves + 1 {
-		if n == m.self {
-			if m.native(pid) {
-				return call.Reply{}, m.self
-			}
-			return gone, 0
-		}
-		if !m.up(n) {
-			return gone, n
-		}
-		reply, to := m.ask(ctx, n, a)
-		if to == 0 && reply.Errno == unix.ESRCH && m.cfg.Forsaken != nil && m.cfg.Forsaken(pid) {
+	for n := search.First; n != 0; {
+		var redirect id.Node
+		switch {
+		case n == m.self && m.native(pid):
 			return call.Reply{}, m.self
+		case n == m.self && m.inTransit(pid):
+			redirect = m.self
+		case n == m.self && pid.Home() == m.self:
+			redirect = m.place(pid)
+		case n == m.self:
+		case !m.up(n):
+			return call.Reply{Errno: unix.ESRCH}, n
+		default:
+			if reply, redirect = m.ask(ctx, n, a); redirect == 0 && reply.Errno != unix.ESRCH {
+				return reply, n
+			}
 		}
-		if to == 0 {
-			return reply, n
+		var inTransit bool
+		if n, inTransit = search.Next(n, redirect); inTransit && retry.Pause(ctx, place.TransitPause) != nil {
+			return call.Reply{Errno: unix.ETIMEDOUT}, 0
 		}
-		n = to
 	}
-	return gone, 0
+	if m.cfg.Forsaken != nil && m.cfg.Forsaken(pid) {
+		return call.Reply{}, m.self
+	}
+	return call.Reply{Errno: unix.ESRCH}, 0
 }
 
 // executes tells whether calls of other nodes to pid, or to a pidfd of it, are

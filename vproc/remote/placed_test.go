@@ -17,6 +17,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/vproc/place"
 )
 
 // Calls that mean a process which lives on another node than its home reach it from
@@ -356,9 +357,9 @@ func TestPlacedByLiars(t *testing.T) {
 		want  string
 		asked int
 	}{
-		{"in a circle", map[id.Node]id.Node{2: 3, 3: 2}, "ESRCH", maxMoves + 1},
-		{"to itself", map[id.Node]id.Node{2: 2}, "ESRCH", maxMoves + 1},
-		{"to the caller", map[id.Node]id.Node{2: 1}, "ESRCH", 1},
+		{"in a circle", map[id.Node]id.Node{2: 3, 3: 2}, "ESRCH", place.MaxRedirects + 1},
+		{"to itself", map[id.Node]id.Node{2: 2}, "ESRCH", 1},
+		{"to the caller", map[id.Node]id.Node{2: 1}, "ESRCH", 2},
 		{"to a node that is not there", map[id.Node]id.Node{2: 77}, "ESRCH", 1},
 		{"to the one where it is", map[id.Node]id.Node{2: 3, 3: 0}, "0", 2},
 	} {
@@ -400,6 +401,31 @@ func TestPlacedByLiars(t *testing.T) {
 	r.Args[0] = -uint64(pid)
 	if got := said(m.Handle(t.Context(), r)); got != "EIO" {
 		t.Errorf("a group: %s", got)
+	}
+}
+
+// A call for a process in transit waits for its arrival, and never gets ESRCH from a timeout.
+func TestPlacedInTransit(t *testing.T) {
+	needInside(t)
+	for _, want := range []string{"0", "ETIMEDOUT"} {
+		ctx, expire := context.WithCancel(t.Context())
+		asked := 0
+		m, err := New(Config{Self: 1, Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler), Peers: peersFunc(func(n id.Node, _ ask) []byte {
+			if asked++; n == 3 && asked > 10 {
+				if want == "0" {
+					return (&call.Reply{}).Append(nil)
+				}
+				expire()
+			}
+			return encodeMoved(3)
+		})})
+		testkit.Must(t, err)
+		r := &call.Request{Nr: call.Kill, Args: [6]uint64{2<<id.PIDShift + 300}, Caller: caller(0), Origin: call.Origin{Node: 1, Incarnation: 1, Seq: 1}}
+		if got := said(m.Handle(ctx, r)); got != want {
+			t.Errorf("kill: %s, want %s", got, want)
+		}
+		expire()
+		m.Close()
 	}
 }
 

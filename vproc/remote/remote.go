@@ -50,6 +50,9 @@ type Config struct {
 	// something here (its surrogate) holds its number. ok is false for all others. It is
 	// asked for nearly each call and must not wait.
 	Lives func(pid id.PID) (n id.Node, ok bool)
+	// InTransit, if set, reports whether a process of another home node is migrating to or from this node. It must not
+	// wait.
+	InTransit func(pid id.PID) bool
 	// Spread, if set, reports whether a process group that was created here may have members on other nodes.
 	Spread func(group id.PID) bool
 	// AwaitOutage, if set, waits until this node has no lease. It returns false if ctx ends first.
@@ -195,7 +198,7 @@ func (m *Remote) toProcess(ctx context.Context, r *call.Request, pid id.PID) cal
 	case r.Nr == call.PidfdOpen:
 		return m.openFile(ctx, r, pid)
 	}
-	reply, at := m.askPlace(ctx, pid, m.place(pid), ask{r: r})
+	reply, at := m.askPlace(ctx, pid, ask{r: r})
 	if at == m.self {
 		return m.toNative(r, pid)
 	}

@@ -22,12 +22,14 @@ type nodeLink struct {
 	more         chan struct{} // signaled when queue grows; capacity 1
 	placeholders map[int32]bool
 	placed       map[int32]bool
+	arriving     map[int32]bool
 	leaseTimer   *time.Timer // fences unless the node daemon reconnects; nil before the first disconnection
 	lease        time.Duration
 }
 
 func newNodeLink() *nodeLink {
-	return &nodeLink{more: make(chan struct{}, 1), placeholders: map[int32]bool{}, placed: map[int32]bool{}}
+	return &nodeLink{more: make(chan struct{}, 1), placeholders: map[int32]bool{}, placed: map[int32]bool{},
+		arriving: map[int32]bool{}}
 }
 
 func (n *nodeLink) close() {
@@ -74,6 +76,10 @@ func (n *nodeLink) setPlaceholder(pid int32, is bool) {
 
 func (n *nodeLink) setPlaced(pid int32, is bool) { n.update(protocol.MsgPlaced, n.placed, pid, is) }
 
+func (n *nodeLink) setArriving(pid int32, is bool) {
+	n.update(protocol.MsgArriving, n.arriving, pid, is)
+}
+
 func (n *nodeLink) update(k byte, known map[int32]bool, pid int32, is bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,6 +111,9 @@ func (n *nodeLink) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, d
 	}
 	for pid := range n.placed {
 		n.put(protocol.PIDMessage(protocol.MsgPlaced, pid, true))
+	}
+	for pid := range n.arriving {
+		n.put(protocol.PIDMessage(protocol.MsgArriving, pid, true))
 	}
 	n.mu.Unlock()
 	over := make(chan struct{})

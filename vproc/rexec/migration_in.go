@@ -43,6 +43,8 @@ func (in *incoming) CallerConnected() bool { return in.resumed.Load() }
 
 func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
 	runner, pid := in.runner, in.identity.PID
+	runner.nodeLink.setArriving(pid, true)
+	defer runner.nodeLink.setArriving(pid, false)
 	in.family = familyOf(dump)
 	if f := in.reserveInherited(); f != nil {
 		return f

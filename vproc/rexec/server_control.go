@@ -217,6 +217,8 @@ func (c *control) handleMessage(k byte, data []byte) {
 		places.SetStandIn(pid())
 	case k == protocol.MsgPlaced && len(data) == 5:
 		places.SetHere(pid())
+	case k == protocol.MsgArriving && len(data) == 5:
+		places.SetArriving(pid())
 	case k == protocol.MsgRestartSpawn && c.s.c.RestartSpawn != nil:
 		if err := c.s.c.RestartSpawn(); err != nil {
 			c.s.log.Warn("cannot restart the spawn daemon", "op", "restart", "err", err)

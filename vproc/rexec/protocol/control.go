@@ -32,7 +32,7 @@ const (
 	MsgServe                   // to rexecd: commands may run
 	MsgLease                   // to rexecd: how long commands may run without a node daemon (ms, 4 bytes)
 	MsgCallerGone              // to rexecd: the caller with this session token has exited
-	MsgReset                   // to node: a full list of placeholders and placed processes follows
+	MsgReset                   // to node: a full list of placeholders, placed and arriving processes follows
 	MsgPlaceholder             // to node: a PID (4 bytes), and whether it is a placeholder (1 byte)
 	MsgPlaced                  // to node: a PID (4 bytes), and whether it runs here for a surrogate (1 byte)
 	MsgRestartSpawn            // to node: the spawn daemon is hung
@@ -41,6 +41,7 @@ const (
 	MsgOpenTunnel              // to node: open a packet tunnel to a node (2 bytes)
 	MsgOpenPages               // to node: open a page stream to a node (2 bytes)
 	MsgRenew                   // to rexecd: the end of the node's lease, or 0 (sys.Boottime, 8 bytes)
+	MsgArriving                // to node: a PID (4 bytes), and whether it is migrating to this node (1 byte)
 )
 
 // Message encodes a control message.
@@ -53,7 +54,7 @@ func Message(k byte, data ...byte) []byte {
 // DeclaredDead is the cause in the MsgFence that follows a rejoin.
 const DeclaredDead = "it was declared dead"
 
-// PIDMessage encodes MsgPlaceholder or MsgPlaced.
+// PIDMessage encodes MsgPlaceholder, MsgPlaced or MsgArriving.
 func PIDMessage(k byte, pid int32, is bool) []byte {
 	return Message(k, append(binary.BigEndian.AppendUint32(nil, uint32(pid)), Flag(is))...)
 }
