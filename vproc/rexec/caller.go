@@ -480,13 +480,13 @@ func (c *caller) connectionError(err error) error {
 		return protocol.Failf(errno.Other, c.opts.Node, "%w", err)
 	}
 	return protocol.Failf(errno.Unavailable, 0,
-		"the local node daemon exited while %s ran on node %s; the result is unknown",
-		c.opts.Argv[0], c.nodeName())
+		"the local node daemon exited while %s ran on %s; the result is unknown", c.opts.Argv[0], c.location())
 }
 
-func (c *caller) nodeName() string {
+// location names the command's node in a message.
+func (c *caller) location() string {
 	if c.opts.Node == 0 {
-		return "here"
+		return "this node"
 	}
-	return c.opts.Node.String()
+	return "node " + c.opts.Node.String()
 }

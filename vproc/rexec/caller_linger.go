@@ -65,10 +65,13 @@ func (c currentProcess) linger(held byte) bool {
 		files[2] = c.stderr
 	}
 	attr := &os.ProcAttr{Dir: "/", Env: []string{api.SocketEnv + "=" + os.Getenv(api.SocketEnv)}, Files: files}
+	node := "here" // for ps(1)
+	if c.opts.Node != 0 {
+		node = c.opts.Node.String()
+	}
 	var p *os.Process
 	for _, dir := range stdio.OwnProc() {
-		if p, err = os.StartProcess(dir+"/exe",
-			[]string{"ssi", LingerRole, c.nodeName(), c.opts.Argv[0]}, attr); err == nil {
+		if p, err = os.StartProcess(dir+"/exe", []string{"ssi", LingerRole, node, c.opts.Argv[0]}, attr); err == nil {
 			break
 		}
 	}

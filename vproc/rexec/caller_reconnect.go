@@ -54,9 +54,8 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 			continue
 		case slices.Contains([]errno.Kind{errno.NotFound, errno.Invalid, errno.Permission}, e.Kind),
 			e.Kind == errno.Fenced && !c.opened.Load() && c.request.Incarnations == "": // see relay.incarnations
-			return protocol.Failf(e.Kind, e.Node, "connection lost while %s ran on node %s: %s", c.opts.Argv[0],
-				c.nodeName(),
-				e.Text)
+			return protocol.Failf(e.Kind, e.Node, "connection lost while %s ran on %s: %s", c.opts.Argv[0],
+				c.location(), e.Text)
 		}
 		reached = time.Now()
 	}
