@@ -161,8 +161,6 @@ func (c *Conn) buffer() []byte {
 	return buf
 }
 
-func (c *Conn) newBuffer() []byte { return make([]byte, c.bufferSize()) }
-
 // release takes a buffer back.
 func (c *Conn) release(buf []byte) {
 	c.mu.Lock()
