@@ -20,8 +20,8 @@ import (
 	"ssi/internal/proc"
 )
 
-// requestTime is how long PID 1 may take to answer. The connection is lost for good then, and a machine that swaps, or
-// is emulated on a busy one, stands still for seconds.
+// requestTime is how long a client of Dial waits for PID 1. A daemon waits without a limit: it would have to exit, and
+// only PID 1 can restart it.
 const requestTime = time.Minute
 
 // ErrLost is the cause when PID 1 is not there (any more).
@@ -37,6 +37,7 @@ type Client struct {
 
 	connected context.Context // canceled when the reader has ended
 	heartbeat heartbeat
+	timeout   time.Duration // of a request; 0 means none
 
 	mu sync.Mutex // one request at a time
 }
@@ -71,7 +72,11 @@ func Dial(log *slog.Logger) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connection to PID 1: %w", err)
 	}
-	return newClient(c, log, nil)
+	k, err := newClient(c, log, nil)
+	if err == nil {
+		k.timeout = requestTime
+	}
+	return k, err
 }
 
 // New makes a client of a connection; it takes f.
@@ -164,12 +169,14 @@ func (c *Client) request(op Op, arg string, rights []byte) (answer, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_ = c.conn.SetWriteDeadline(time.Now().Add(requestTime))
+	var late <-chan time.Time
+	if c.timeout != 0 {
+		late = time.After(c.timeout)
+		_ = c.conn.SetWriteDeadline(time.Now().Add(c.timeout))
+	}
 	if _, _, err := c.conn.WriteMsgUnix(append([]byte{byte(op)}, arg...), rights, nil); err != nil {
 		return answer{}, fmt.Errorf("keeper: %w: %w", ErrLost, err)
 	}
-	t := time.NewTimer(requestTime)
-	defer t.Stop()
 	select {
 	case a := <-c.answers:
 		if err := a.result.Err(); err != nil {
@@ -179,9 +186,9 @@ func (c *Client) request(op Op, arg string, rights []byte) (answer, error) {
 		return a, nil
 	case <-c.Done():
 		return answer{}, fmt.Errorf("keeper: %w", ErrLost)
-	case <-t.C:
+	case <-late:
 		_ = c.conn.Close() // a late answer would be taken for that of the next request
-		return answer{}, fmt.Errorf("descriptor store: no answer in %s: %w", requestTime, ErrLost)
+		return answer{}, fmt.Errorf("descriptor store: no answer in %s: %w", c.timeout, ErrLost)
 	}
 }
 

@@ -12,7 +12,7 @@
 // the systemd namespace, "PID 1" means ssi's inner init (WorldPID).
 //
 // Client has one reader goroutine, which Close waits for. The heartbeat goroutine ends with the connection.
-// Client.mu is held for one request and its reply (at most requestTime).
+// Client.mu is held for one request and its reply (at most requestTime after Dial).
 //
 // Limits: MaxFiles stored files, MaxName bytes per name, one request at a time. While the node daemon is down, PID 1
 // buffers the last MaxExits exit reports. PID 1 must never wait for a client.

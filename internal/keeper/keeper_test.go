@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
@@ -82,4 +83,18 @@ func FuzzExit(f *testing.F) {
 			}
 		}
 	})
+}
+
+// Only a client with a time limit gives up on a silent PID 1.
+func TestSilentPID1(t *testing.T) {
+	defer goleak.VerifyNone(t)
+	c, _ := pair(t, func(proc.Exit) {})
+	if c.timeout != 0 {
+		t.Errorf("a daemon gives up after %v", c.timeout)
+	}
+	c.timeout = time.Millisecond
+	if _, err := c.Take("x"); !errors.Is(err, ErrLost) {
+		t.Errorf("take: %v", err)
+	}
+	testkit.Receive(t, "the end of the connection", c.Done())
 }
