@@ -313,7 +313,13 @@ func (c *caller) send(b []byte) {
 }
 
 // write is like send, but c.wmu must be held.
-func (c *caller) write(b []byte) { _, _ = c.link().Write(b) }
+func (c *caller) write(b []byte) {
+	if f := &c.migration; f.home && c.hosted != nil && protocol.Kind(b[0]) == protocol.KindInfo {
+		f.signals = append(f.signals, b[protocol.HeadSize:])
+		return
+	}
+	_, _ = c.link().Write(b)
+}
 
 // sendInput is like send for stdio.Sender.
 func (c *caller) sendInput(b []byte, peeked bool) (err error) {

@@ -57,6 +57,9 @@ type migrationState struct {
 	end         chan func()    // ends pause, with a function to run before sending resumes; nil if not paused
 
 	home bool // the process is about to replace its surrogate; guarded by caller.wmu
+	// signals holds the data of KindInfo frames while home is set. Their link is not read until the caller has ended,
+	// and may never be connected. The surrogate's queue limits their number. Guarded by caller.wmu.
+	signals [][]byte
 
 	relinking sync.Mutex // held from the start of an output forwarder until the journal has the new link
 

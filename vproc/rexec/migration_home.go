@@ -64,6 +64,9 @@ func (in *incoming) ReleaseSurrogate() (streams []*os.File, done func()) {
 		return nil, func() {}
 	}
 	h.release()
+	h.wmu.Lock()
+	defer h.wmu.Unlock()
+	in.caught = h.migration.signals
 	return h.files[:], h.drop
 }
 
@@ -82,6 +85,7 @@ func (in *incoming) ReplaceSurrogate(children []*image.Child, streams []*os.File
 			p.Kill()
 			return err
 		}
+		in.queueCaught()
 		return restore(p)
 	})
 	if err != nil {
@@ -145,8 +149,24 @@ func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, childr
 	return nil
 }
 
-// forwardSignals delivers the signals that the surrogate caught to a process that has returned home.
+// queueCaught makes the signals that the surrogate caught pending again, before the process is restored. Those that
+// would disturb the restore are left to forwardSignals.
+func (in *incoming) queueCaught() {
+	in.caught = slices.DeleteFunc(in.caught, func(data []byte) bool {
+		if info, ok := protocol.DecodeInfo(data); ok && (info.Signal == unix.SIGSTOP || info.Signal == unix.SIGTRAP) {
+			return false
+		}
+		in.Signal(data)
+		return true
+	})
+}
+
+// forwardSignals delivers the remaining signals to a process that has returned home. The link has those that a
+// previous rexecd has sent.
 func (in *incoming) forwardSignals() {
+	for _, data := range in.caught {
+		in.Signal(data)
+	}
 	// The caller has ended and will not reconnect. A read deadline does not run while the link is disconnected.
 	defer time.AfterFunc(protocol.CloseTimeout, func() { _ = in.conn.Close() }).Stop()
 	for {

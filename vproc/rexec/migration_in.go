@@ -29,6 +29,7 @@ type incoming struct {
 	intermediate *intermediate // the intermediate surrogate that the process is restored into, or nil
 	idle         string        // on the home node, the path of the setuid idle program
 	borrowed     bool          // the task existed before the migration; see intermediateTable.borrow
+	caught       [][]byte      // on the home node, see migrationState.signals
 }
 
 func (in *incoming) Decide(committed bool) { in.decide(committed) }
