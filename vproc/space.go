@@ -155,7 +155,7 @@ func Open(c Config) (s *Space, err error) {
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
 		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal, Helper: isHelper, Spread: where.Spread,
 		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load, AwaitOutage: s.awaitOutage,
-		InTransit: where.InTransit,
+		Transits: where,
 	}); err != nil {
 		return nil, err
 	}

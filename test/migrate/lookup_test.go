@@ -7,26 +7,85 @@ import (
 	"ssi/test/harness"
 )
 
-// TestLookupDuringMigration: a request for a PID finds the process while it leaves home, moves on and returns.
+// whileMigrating is a script that runs the command $PROBE repeatedly on each of $NODES, while process $P leaves home,
+// moves on and returns. Each success adds a line to $D/probedN. Node 1 is the home node, and node 4 takes no part.
+func whileMigrating() string {
+	return fmt.Sprintf(`export P D PROBE
+for n in $NODES; do
+	onnode $n setsid -w bash -c 'until [ -e $D/moved ]; do eval "$PROBE" >/dev/null || exit; echo >>$D/probed$0; done' $n &
+	probes="$probes $!"
+	until [ -e $D/probed$n ]; do sleep 0.01; done
+done
+for round in $(seq %d); do for n in 2 3 1 3 2 1; do migrate $n $P >/dev/null; done; done
+: >$D/moved; for probe in $probes; do wait $probe || echo failed; done
+`, harness.Rounds(3, 30))
+}
+
+// TestLookupDuringMigration: a request for a PID or its group finds a migrating process.
 func TestLookupDuringMigration(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 4)
-	// Node 1 is the home node, and node 4 takes no part in the migrations.
 	for name, probe := range map[string]struct{ nodes, command string }{
-		"where_pid":  {"1 3 4", "where_pid $P"},
-		"ssi kill":   {"1 3 4", "ssi kill -0 $P"},
-		"kill":       {"4", "kill -0 $P"},
-		"ioprio_get": {"1 4", "ionice -p $P"},
+		"where_pid":      {"1 3 4", "where_pid $P"},
+		"ssi kill":       {"1 3 4", "ssi kill -0 $P"},
+		"ssi kill group": {"1 3 4", "ssi kill -0 -- -$P"},
+		"ssi ps":         {"1 3 4", `[ $(ssi ps -e -o pid= | grep -cw $P) = 1 ]`},
+		"ssi ps -p":      {"1 3 4", "ssi ps -p $P"},
+		"kill":           {"3 4", "kill -0 $P"},
+		"killpg":         {"1 3 4", "kill -0 -- -$P"},
+		"ioprio_get":     {"1 4", "ionice -p $P"},
 	} {
 		c.Subtest(name, func(c *harness.Cluster) {
-			c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`sleep 600 & P=$!; asleep $P; export P D=$(mktemp -dp /srv)
-for n in %s; do
-	onnode $n sh -c 'until [ -e $D/moved ]; do %s >/dev/null || exit; : >$D/probing$0; done' $n & probes="$probes $!"
-	until [ -e $D/probing$n ]; do sleep 0.01; done
-done
-for round in $(seq %d); do for n in 2 3 1 3 2 1; do migrate $n $P >/dev/null; done; done
-: >$D/moved; for probe in $probes; do wait $probe || echo failed; done; kill $P`,
-				probe.nodes, probe.command, harness.Rounds(3, 30)), "^$")
+			c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`setsid sleep 600 & P=$!; asleep $P
+D=$(mktemp -dp /srv) NODES='%s' PROBE='%s'
+%s kill $P`, probe.nodes, probe.command, whileMigrating()), "^$")
 		})
 	}
+}
+
+// countSignals counts signal 40 until it gets signal 41, which the kernel delivers last. Its arguments are a directory
+// and the number of bytes to allocate.
+const countSignals = `import os, signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [40, 41])
+os.setsid()
+ballast = b"x" * int(sys.argv[2])
+open(sys.argv[1] + "/ready", "w").close()
+count = 0
+while signal.sigwaitinfo([40, 41]).si_signo == 40:
+    count += 1
+open(sys.argv[1] + "/count", "w").write(str(count))`
+
+// TestSignalsDuringMigration: a migrating process gets every signal that was sent successfully. Only a signal to its
+// group may arrive twice.
+func TestSignalsDuringMigration(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 4)
+	for name, probe := range map[string]struct{ command, comparison string }{
+		"process": {"kill -40 $P && ssi kill -40 $P", "-eq"},
+		"group":   {"kill -40 -- -$P && ssi kill -40 -- -$P", "-ge"},
+	} {
+		c.Subtest(name, func(c *harness.Cluster) {
+			c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='1 3 4' PROBE='{ %s; }'
+python3 -c '%s' $D 0 & P=$!
+until [ -e $D/ready ]; do sleep 0.01; done
+%s kill -41 $P; wait $P
+sent=$(cat $D/probed* $D/probed* | wc -l)
+[ $(cat $D/count) %s $sent ] || echo "received $(cat $D/count) of $sent"`,
+				probe.command, countSignals, whileMigrating(), probe.comparison), "^$")
+		})
+	}
+}
+
+// TestReturnWithManySignals: a process that returns home gets the signals that its surrogate has caught meanwhile.
+func TestReturnWithManySignals(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	c.Expect(nil, harness.DialogPrelude+`D=$(mktemp -dp /srv); python3 -c '`+countSignals+`' $D 100000000 & P=$!
+until [ -e $D/ready ]; do sleep 0.01; done
+migrate --memory full 2 $P >/dev/null
+onnode 2 sh -c ": >$D/watching; until ! grep -qs '^TracerPid:.0' /proc/$P/status; do :; done" & W=$!
+until [ -e $D/watching ]; do sleep 0.01; done
+migrate --memory full 1 $P >/dev/null & M=$!
+wait $W; for i in $(seq 3000); do kill -40 $P; done
+wait $M; kill -41 $P; wait $P; cat $D/count`, "^3000$")
 }

@@ -155,7 +155,7 @@ func (co *Coordinator) attemptAll(ctx context.Context, g group) error {
 	defer co.end(g)
 	for _, m := range g {
 		m.Inode, _ = inodeOf(m.PID) // fails only if the process has exited
-		m.Guest = co.c.Places.Here(m.PID)
+		m.Guest, m.ReportCommit = co.c.Places.Here(m.PID), true
 		co.settleFailure(ctx, m)
 	}
 	err := co.connectAndSubmit(ctx, g)
@@ -236,7 +236,7 @@ func (co *Coordinator) begin(g group) error {
 	}
 	for _, m := range g {
 		co.migrating[m.PID] = true
-		co.c.Places.SetLeaving(m.PID, true)
+		co.c.Places.BeginDeparture(m.PID)
 	}
 	co.active.Add(g[0].By.UID)
 	return nil
@@ -263,7 +263,7 @@ func (co *Coordinator) end(g group) {
 	defer co.c.Lock.Unlock()
 	for _, m := range g {
 		delete(co.migrating, m.PID)
-		co.c.Places.SetLeaving(m.PID, false)
+		co.c.Places.EndDeparture(m.PID)
 	}
 	co.active.Remove(g[0].By.UID)
 }

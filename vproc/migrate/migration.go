@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/rexec/protocol"
@@ -334,6 +335,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 			return g.wrapError(m, err)
 		}
 	}
+	g.announceCommit()
 	left, err := g.endOriginals(eng, share)
 	for _, m := range left {
 		m.snapshot.LetGo()
@@ -348,6 +350,9 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		if err := m.awaitRun(sent[i]); err != nil { // the copy resumes when its caller connects
 			eng.log.Warn("migration committed, but the target has not confirmed that the process runs",
 				"op", "migrate", "pid", m.PID, "peer", m.To, "err", err)
+		}
+		if m.ReportCommit {
+			m.reply(replyCommitted, wire.Append(nil, m.PID)...)
 		}
 	}
 	return err

@@ -2,11 +2,13 @@ package migrate
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +19,6 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
-	"ssi/internal/wire"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 )
@@ -36,6 +37,8 @@ type order struct {
 	Filters   int     // number of seccomp filters that is normal in the process space
 	View      uint64  // inode of the process's mount namespace
 	Context   id.Node // the node whose /dev the process gets, or 0 for the target
+
+	ReportCommit bool // the node daemon understands replyCommitting and replyCommitted
 }
 
 // Replies of rexecd. The node daemon sends it a JSON array of orders, and for each order a socket that leads to the
@@ -44,7 +47,12 @@ const (
 	replyInterrupted = protocol.KindAwake  // see inject.Seize
 	replyLeftHome    = protocol.KindPlaced // a process (4 bytes) has left its home
 	replyDone        = protocol.KindExit   // a list of api.Migration as JSON; or KindError
+
+	replyCommitting = protocol.KindSignal // the commit is next; the node daemon answers with commitAck
+	replyCommitted  = protocol.KindClosed // a process (4 bytes) runs on the target
 )
+
+const commitAck = '!'
 
 // submit passes the orders to rexecd and waits for the result.
 func (co *Coordinator) submit(g group) error {
@@ -94,6 +102,11 @@ func (co *Coordinator) submit(g group) error {
 			pid := id.PID(binary.BigEndian.Uint32(data))
 			co.c.Places.Away(pid, m.To)
 			co.c.WatchSurrogate(pid)
+		case k == replyCommitting:
+			co.beginCommit(g)
+			_, _ = daemon.Write([]byte{commitAck}) // the next read reports any error
+		case k == replyCommitted && len(data) == 4:
+			co.c.Places.EndCommit(id.PID(binary.BigEndian.Uint32(data)))
 		case k == protocol.KindError:
 			f, err := protocol.DecodeFailure(data)
 			if err != nil {
@@ -102,6 +115,42 @@ func (co *Coordinator) submit(g group) error {
 			return f.Err
 		}
 	}
+}
+
+// beginCommit waits until no signal is on its way to the processes. A user can stop the helper that sends one, so the
+// wait is limited.
+func (co *Coordinator) beginCommit(g group) {
+	ctx, cancel := context.WithTimeout(co.lifetime, protocol.GraceTimeout)
+	defer cancel()
+	pids := make([]id.PID, len(g))
+	for i, m := range g {
+		pids[i] = m.PID
+	}
+	co.c.Places.BeginCommit(ctx, pids)
+}
+
+// announceCommit has the node daemon hold back further signals to the processes. A guest waits for that, because it
+// leaves no surrogate that would forward them. If the node daemon has died, it sends no signals.
+func (g group) announceCommit() {
+	m := g[0]
+	if !m.ReportCommit {
+		return
+	}
+	m.reply(replyCommitting)
+	if !slices.ContainsFunc(g, func(m *source) bool { return m.Guest }) {
+		return
+	}
+	_ = m.daemon.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+	for b := []byte{0}; b[0] != commitAck; { // the orders end with a newline
+		if _, err := m.daemon.Read(b); err != nil {
+			return
+		}
+	}
+}
+
+// reply sends a frame to the node daemon, which may have died.
+func (m *source) reply(k protocol.Kind, data ...byte) {
+	_, _ = m.daemon.Write(protocol.Frame(k, data...))
 }
 
 // serveOrder performs the migration that submit requests.
@@ -154,10 +203,8 @@ func readOrders(conn net.Conn) (g group, err error) {
 			stream, err = net.FileConn(file)
 		}
 		if _ = file.Close(); err == nil {
-			m := &source{order: orders[i], interrupted: func() { _, _ = conn.Write(protocol.Frame(replyInterrupted)) },
-				leftHome: func(pid id.PID) {
-					_, _ = conn.Write(protocol.Frame(replyLeftHome, wire.Append(nil, pid)...))
-				}}
+			m := &source{order: orders[i], daemon: conn}
+			m.interrupted = func() { m.reply(replyInterrupted) }
 			m.setStream(stream)
 			g = append(g, m)
 		}

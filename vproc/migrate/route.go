@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/internal/poll"
@@ -63,7 +64,7 @@ func (m *homeRoute) commit(func(int32) bool) (err error) {
 
 // resumeCopy discards the copy if the surrogate was killed before rexecd held it, because its parent may already know.
 func (m *homeRoute) resumeCopy() (err error) {
-	m.leftHome(m.PID)
+	m.reply(replyLeftHome, wire.Append(nil, m.PID)...)
 	m.startCaller(func(held bool) {
 		if held {
 			err = m.write(frameCommit)

@@ -27,8 +27,8 @@ import (
 type source struct {
 	order
 	memory
-	interrupted func()       // for inject.Seize
-	leftHome    func(id.PID) // reports that the process has left its home node
+	interrupted func()   // for inject.Seize
+	daemon      net.Conn // in rexecd, the connection on which the order arrived
 	files       *steer.Departure
 	stream      protocol.TimeoutConn
 	lineage     []int32         // the ancestors, oldest first, then the process itself

@@ -11,11 +11,12 @@
 // calls that take PIDs query it. The table survives a node daemon restart: surrogates are recorded in a directory, and
 // the rexecd daemon reports the processes that it runs for other nodes.
 //
-// Around the commit of a migration, no node runs the process. A Search waits for the end of that interval.
+// Around the commit of a migration, no node runs the process. A Search waits for the end of that interval, Table.Hold
+// keeps a signal out of it, and Moves lets a request to all nodes find the process.
 //
 // The package has no goroutines. Table.mu is held while notifying the watcher of a change, so the watcher must not
-// query the table. The table has at most as many entries as the node has processes. The rexecd daemon is a separate
-// process and must never query the table.
+// query the table. The table has at most as many entries as the node has processes, requests and recent migrations.
+// The rexecd daemon is a separate process and must never query the table.
 package place
 
 import (
@@ -39,15 +40,14 @@ type Table struct {
 	away     map[id.PID]id.Node // surrogates of this node, and where what they stand for lives
 	here     map[id.PID]bool    // processes that live here for surrogates of other nodes
 	standIns map[id.PID]bool
-	arriving map[id.PID]bool // processes that are migrating to this node
-	leaving  map[id.PID]bool // processes that are migrating away
 	watch    func(Snapshot)
+	transits
 }
 
 // New makes the table of node self.
 func New(self id.Node) *Table {
 	return &Table{self: self, away: map[id.PID]id.Node{}, here: map[id.PID]bool{}, standIns: map[id.PID]bool{},
-		arriving: map[id.PID]bool{}, leaving: map[id.PID]bool{}, watch: func(Snapshot) {}}
+		transits: newTransits(), watch: func(Snapshot) {}}
 }
 
 // Snapshot is where processes live.
@@ -95,11 +95,18 @@ func (t *Table) Away(pid id.PID, node id.Node) {
 func (t *Table) Back(pid id.PID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, ok := t.away[pid]; ok {
+	t.back(pid)
+}
+
+// back reports whether pid was a surrogate. The caller holds mu.
+func (t *Table) back(pid id.PID) bool {
+	_, ok := t.away[pid]
+	if ok {
 		delete(t.away, pid)
 		t.kept.Drop(int32(pid))
 		t.changed()
 	}
+	return ok
 }
 
 // NodeDown forgets the surrogates whose processes ended with a node.
@@ -126,6 +133,9 @@ func (t *Table) Surrogates() []id.PID {
 func (t *Table) SetHere(pid id.PID, is bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if is && t.arriving[pid] {
+		t.recordArrival(pid)
+	}
 	set(t.here, pid, is)
 	t.changed()
 }
@@ -135,28 +145,6 @@ func (t *Table) SetStandIn(pid id.PID, is bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	set(t.standIns, pid, is)
-}
-
-// SetArriving records whether a process is migrating to this node.
-func (t *Table) SetArriving(pid id.PID, is bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	set(t.arriving, pid, is)
-}
-
-// SetLeaving records whether a process is migrating away from this node.
-func (t *Table) SetLeaving(pid id.PID, is bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	set(t.leaving, pid, is)
-}
-
-// InTransit reports whether a process of another home node is migrating to or from this node. Its absence here then
-// does not mean that it has exited.
-func (t *Table) InTransit(pid id.PID) bool {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return pid.Home() != t.self && (t.arriving[pid] || t.leaving[pid])
 }
 
 func set(m map[id.PID]bool, pid id.PID, is bool) {
@@ -206,6 +194,10 @@ func (t *Table) Here(pid id.PID) bool {
 func (t *Table) Hidden(pid id.PID) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
+	return t.hidden(pid)
+}
+
+func (t *Table) hidden(pid id.PID) bool {
 	return t.away[pid] != 0 || t.standIns[pid] || pid.Home() != t.self && !t.here[pid]
 }
 

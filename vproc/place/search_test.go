@@ -37,25 +37,3 @@ func TestSearch(t *testing.T) {
 		}
 	}
 }
-
-func TestInTransit(t *testing.T) {
-	own, _ := id.Node(1).Window()
-	guest, _ := id.Node(2).Window()
-	table := New(1)
-	check := func(when string, pid id.PID, want bool) {
-		t.Helper()
-		if got := table.InTransit(pid); got != want {
-			t.Errorf("%s: InTransit(%d) = %v, want %v", when, pid, got, want)
-		}
-	}
-	table.SetLeaving(own, true)
-	check("leaving its home", own, false)
-	table.SetArriving(guest, true)
-	check("arriving", guest, true)
-	table.ForgetGuests()
-	check("after a restart of rexecd", guest, false)
-	table.SetLeaving(guest, true)
-	check("leaving", guest, true)
-	table.SetLeaving(guest, false)
-	check("after the migration", guest, false)
-}

@@ -7,6 +7,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/sys"
+	"ssi/vproc/place"
 )
 
 // message turns a process into what travels between nodes.
@@ -129,18 +130,20 @@ func identity(op string, c, limited *Caller) (sys.Identity, error) {
 		Caps: caps}, nil
 }
 
-func targetMessages(ts []api.ProcessTarget) []*Target {
+func targetMessages(ts []target) []*Target {
 	out := make([]*Target, len(ts))
 	for i, t := range ts {
-		out[i] = &Target{Pid: int32(t.PID), StartTicks: t.StartTicks, Surrogate: t.Surrogate}
+		out[i] = &Target{Pid: int32(t.PID), StartTicks: t.StartTicks, Surrogate: t.Surrogate,
+			Report: t.report, Group: int32(t.group)}
 	}
 	return out
 }
 
-func targets(ms []*Target) []api.ProcessTarget {
-	out := make([]api.ProcessTarget, len(ms))
+func targets(ms []*Target) []target {
+	out := make([]target, len(ms))
 	for i, m := range ms {
-		out[i] = api.ProcessTarget{PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks(), Surrogate: m.GetSurrogate()}
+		out[i] = target{report: m.GetReport(), group: id.PID(m.GetGroup()), ProcessTarget: api.ProcessTarget{
+			PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks(), Surrogate: m.GetSurrogate()}}
 	}
 	return out
 }
@@ -158,6 +161,7 @@ func reply(all []outcome, err error) (*ActReply, error) {
 		if o.moved != 0 {
 			rep.Moved[i] = uint32(o.moved)
 		}
+		rep.Moves = append(rep.Moves, o.moves.Encode())
 	}
 	return rep, nil
 }
@@ -173,6 +177,9 @@ func outcomes(op string, n id.Node, rep *ActReply, targets int) ([]outcome, erro
 	}
 	for i, m := range rep.GetMoved() {
 		out[i].moved = id.Node(m)
+	}
+	for i, b := range rep.GetMoves()[:min(len(rep.GetMoves()), targets)] {
+		out[i].moves, _ = place.DecodeMoves(b) // a malformed report counts as none
 	}
 	return out, nil
 }

@@ -17,9 +17,11 @@
 //
 // A PID lies in the PID range of its home node (id.PID.Home). A request for a process that runs elsewhere goes first
 // to the home node, which returns the location (Places), and then to that node. A request to locate, signal or renice
-// a process waits while it is in transit (place.Search). Surrogates and placeholder processes are never listed or
-// acted on. A process group may span nodes, so operations on a group go to all nodes. PIDs in range 0 (PID 1, ssi's
-// daemons, and processes started before the node joined) are node-local and are addressed on their node.
+// a process waits while it is in transit (place.Search). Listings and requests to a group follow the processes that
+// migrate meanwhile (place.Moves). Surrogates and placeholder processes are never listed or acted on.
+//
+// A process group may span nodes, so operations on a group go to all nodes. PIDs in range 0 (PID 1, ssi's daemons, and
+// processes started before the node joined) are node-local and are addressed on their node.
 //
 // # Goroutines and locks
 //

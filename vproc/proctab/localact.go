@@ -29,7 +29,7 @@ func (l *Local) signal(ctx context.Context, c *api.Call, req api.SignalProcesses
 	who := c.Peer.Identity()
 	return l.act(ctx, c, req.Targets, nodeTimeout(req.Timeout), deed{
 		"signal", methodSignal,
-		func(ts []api.ProcessTarget) ([]outcome, error) { return l.node.reader.signal(who, ts, req.Signal) },
+		func(ts []target) ([]outcome, error) { return l.node.reader.signal(who, ts, req.Signal) },
 		func(ts []*Target) proto.Message {
 			return &SignalRequest{Caller: caller(who), Limited: limited(who), Targets: ts, Signal: int32(req.Signal)}
 		},
@@ -41,7 +41,7 @@ func (l *Local) renice(ctx context.Context, c *api.Call, req api.ReniceProcesses
 	who := c.Peer.Identity()
 	return l.act(ctx, c, req.Targets, nodeTimeout(req.Timeout), deed{
 		"renice", methodRenice,
-		func(ts []api.ProcessTarget) ([]outcome, error) { return l.node.reader.renice(who, ts, nice) },
+		func(ts []target) ([]outcome, error) { return l.node.reader.renice(who, ts, nice) },
 		func(ts []*Target) proto.Message {
 			return &ReniceRequest{Caller: caller(who), Limited: limited(who), Targets: ts, Nice: int32(nice)}
 		},
@@ -51,7 +51,7 @@ func (l *Local) renice(ctx context.Context, c *api.Call, req api.ReniceProcesses
 // deed is what is done to targets: here, or there by a message.
 type deed struct {
 	op, method string
-	here       func([]api.ProcessTarget) ([]outcome, error)
+	here       func([]target) ([]outcome, error)
 	there      func([]*Target) proto.Message
 }
 
@@ -69,67 +69,96 @@ func (l *Local) owner(ctx context.Context, n id.Node, pid id.PID) id.Node {
 	return l.cluster.Self()
 }
 
-// act sends each target to its node, in one message a node, and puts the
-// outcomes back in order: a process to its home, and if that says where it lives, there; a group to
-// all nodes. A node that cannot be asked costs its targets only.
+// step is the request for one target on one node.
+type step struct {
+	target
+	result int // the index of the result that it contributes to
+	search place.Search
+}
+
+// act sends each target to its node, in one message for each node, and replies with the results in order. A process is
+// searched from its home node. A group goes to all nodes, and then to each member that they have missed (place.Moves).
+// A node that does not answer fails only its own targets.
 func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, timeout time.Duration, d deed) error {
 	if c.Peer.Scoped { // it may not act on every process of its user
 		return errno.New(errno.Permission, "", 0,
 			"the caller is confined by a Landlock domain or a security label; use kill(1) or renice(1) instead")
 	}
-	if err := checkTargets(d.op, ts); err != nil {
+	named := make([]target, len(ts))
+	for i, t := range ts {
+		named[i] = target{ProcessTarget: t, report: t.PID < 0 && t.Node == 0}
+	}
+	if err := checkTargets(d.op, named); err != nil {
 		return err
 	}
 	results := make([]api.ProcessResult, len(ts))
-	searches := make([]place.Search, len(ts))
-	todo := map[id.Node][]int{}
-	for i, t := range ts {
-		results[i] = api.ProcessResult{Node: l.owner(ctx, t.Node, t.PID), PID: t.PID}
-		searches[i].First = results[i].Node
-		for _, n := range l.nodesOf(t, results[i].Node) {
-			todo[n] = append(todo[n], i)
+	steps := map[id.Node][]step{}
+	for i, t := range named {
+		owner := l.owner(ctx, t.Node, t.PID)
+		results[i] = api.ProcessResult{Node: owner, PID: t.PID}
+		for _, n := range l.nodesOf(t.ProcessTarget, owner) {
+			steps[n] = append(steps[n], step{t, i, place.Search{First: owner}})
 		}
 	}
 	merge, giveUp := newMerger(results), time.Now().Add(timeout)
-	for len(todo) > 0 {
-		nodes := slices.Sorted(maps.Keys(todo))
-		outs, errs := make([][]outcome, len(nodes)), make([]error, len(nodes))
-		each(ctx, nodes, timeout, func(ctx context.Context, k int, n id.Node) {
-			part := make([]api.ProcessTarget, len(todo[n]))
-			for j, i := range todo[n] {
-				part[j] = ts[i]
-			}
-			outs[k], errs[k] = l.actNode(ctx, n, part, d)
-		})
-		next, pause := map[id.Node][]int{}, false
+	for len(steps) > 0 {
+		nodes := slices.Sorted(maps.Keys(steps))
+		outs, errs := l.actAll(ctx, nodes, steps, timeout, d)
+		next, pause, reports := map[id.Node][]step{}, false, map[int][]place.Moves{}
 		for k, n := range nodes {
-			for j, i := range todo[n] {
+			for j, s := range steps[n] {
 				if errs[k] != nil {
-					merge.failed(i, reason(n, timeout, errs[k]))
+					merge.failed(s.result, reason(n, timeout, errs[k]))
 					continue
 				}
 				out := outs[k][j]
+				if s.report {
+					reports[s.result] = append(reports[s.result], out.moves)
+				}
 				if out.moved == 0 && out.errno != unix.ESRCH {
-					merge.done(i, out.errno)
+					merge.done(s.result, out.errno)
 					continue
 				}
-				switch to, inTransit := searches[i].Next(n, out.moved); {
+				switch to, inTransit := s.search.Next(n, out.moved); {
 				case to == 0:
-					merge.done(i, unix.ESRCH)
+					merge.done(s.result, unix.ESRCH)
 				case inTransit && time.Now().After(giveUp):
-					merge.failed(i, fmt.Sprintf("node %d: the process is still migrating; try again", n))
+					merge.failed(s.result, fmt.Sprintf("node %d: the process is still migrating; try again", n))
 				default:
-					results[i].Node, next[to], pause = to, append(next[to], i), pause || inTransit
+					if next[to], pause = append(next[to], s), pause || inTransit; s.group == 0 {
+						results[s.result].Node = to
+					}
 				}
 			}
 		}
-		if todo = next; pause {
+		for i, all := range reports {
+			for _, pid := range place.Missed(all...) {
+				member := target{ProcessTarget: api.ProcessTarget{PID: pid}, group: -ts[i].PID}
+				owner := l.owner(ctx, 0, pid)
+				next[owner] = append(next[owner], step{member, i, place.Search{First: owner}})
+			}
+		}
+		if steps = next; pause {
 			if err := retry.Pause(ctx, place.TransitPause); err != nil {
 				return err
 			}
 		}
 	}
 	return c.Reply(api.ProcessResults{Results: results})
+}
+
+// actAll performs the steps of all nodes in parallel. The results are in the order of nodes.
+func (l *Local) actAll(ctx context.Context, nodes []id.Node, steps map[id.Node][]step, timeout time.Duration,
+	d deed) ([][]outcome, []error) {
+	outs, errs := make([][]outcome, len(nodes)), make([]error, len(nodes))
+	each(ctx, nodes, timeout, func(ctx context.Context, k int, n id.Node) {
+		part := make([]target, len(steps[n]))
+		for j, s := range steps[n] {
+			part[j] = s.target
+		}
+		outs[k], errs[k] = l.actNode(ctx, n, part, d)
+	})
+	return outs, errs
 }
 
 // nodesOf is where a target is: a process at its owner, a group anywhere.
@@ -173,7 +202,7 @@ func (m *merger) done(i int, e syscall.Errno) {
 	m.known[i] = true
 }
 
-func (l *Local) actNode(ctx context.Context, n id.Node, ts []api.ProcessTarget, d deed) ([]outcome, error) {
+func (l *Local) actNode(ctx context.Context, n id.Node, ts []target, d deed) ([]outcome, error) {
 	if n == l.cluster.Self() {
 		return d.here(ts)
 	}

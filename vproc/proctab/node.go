@@ -120,7 +120,11 @@ func (n *Node) List(ctx context.Context, req *ListRequest, send func(*ListReply)
 	if err != nil {
 		return err
 	}
-	return send(&ListReply{Processes: batch, Load: loadMessage(l), Moved: n.reader.moved(pids)})
+	last := &ListReply{Processes: batch, Load: loadMessage(l), Moved: n.reader.moved(pids)}
+	if len(pids) == 0 && n.reader.places != nil {
+		last.Moves = n.reader.places.Moves().Encode()
+	}
+	return send(last)
 }
 
 // Signal implements the service.

@@ -1,13 +1,11 @@
 package proctab
 
 import (
-	"context"
-	"maps"
 	"slices"
 
 	"ssi/internal/api"
-	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/vproc/place"
 )
 
 // Places tells of what has a PID on this node and is not what it seems. Its methods must not block.
@@ -19,6 +17,10 @@ type Places interface {
 	Lives(pid id.PID) id.Node
 	// InTransit reports whether a process of another home node is migrating to or from this node.
 	InTransit(pid id.PID) bool
+	// Hold, HoldMoves and Moves are those of place.Table.
+	Hold(pid id.PID) (release func(), ok bool)
+	HoldMoves(group id.PID) (m place.Moves, release func())
+	Moves() place.Moves
 }
 
 func (r *Reader) hidden(pid id.PID) bool { return r.places != nil && r.places.Hidden(pid) }
@@ -52,9 +54,8 @@ func (r *Reader) moved(pids []id.PID) (all []*Moved) {
 	return all
 }
 
-// group is what stands for a process group here: its negative number, if all its members here are what they
-// seem, else those of them that are.
-func (r *Reader) group(uid uint32, group id.PID) ([]id.PID, error) {
+// group returns the negated ID of a process group, or its other local members if some are hidden or skipped.
+func (r *Reader) group(uid uint32, group id.PID, moves place.Moves) ([]id.PID, error) {
 	if r.places == nil {
 		return []id.PID{-group}, nil
 	}
@@ -71,36 +72,9 @@ func (r *Reader) group(uid uint32, group id.PID) ([]id.PID, error) {
 		var p api.Process
 		return r.stat(s, pid, "stat", &p) != nil || p.PGID != group
 	})
-	if !slices.ContainsFunc(members, r.hidden) {
+	omitted := func(pid id.PID) bool { return r.hidden(pid) || moves.Skips(pid) }
+	if len(moves.Moving) == 0 && !slices.ContainsFunc(members, omitted) {
 		return []id.PID{-group}, nil
 	}
-	return slices.DeleteFunc(members, r.hidden), nil
-}
-
-// listMoved lists what lives elsewhere than at its home, which told so. What moves on
-// meanwhile is left out, as what ends is.
-func (l *Local) listMoved(ctx context.Context, uid uint32, moved []*Moved, req *api.ListProcesses,
-	send func(id.Node, api.ProcessBatch) error) (id.Node, error) {
-	by := map[id.Node][]id.PID{}
-	for _, m := range moved {
-		by[id.Node(m.GetNode())] = append(by[id.Node(m.GetNode())], id.PID(m.GetPid()))
-	}
-	for _, n := range slices.Sorted(maps.Keys(by)) {
-		if _, err := l.choose("list processes", n); err != nil {
-			return n, err
-		}
-		there := *req
-		there.PIDs = by[n]
-		if len(there.PIDs) > api.MaxPIDs {
-			return n, errno.New(errno.Full, "list processes", n,
-				"the reply has more migrated processes than were requested")
-		}
-		if _, err := l.listNode(ctx, uid, n, &there, func(b api.ProcessBatch) error {
-			b.Load = nil // it is told by those that are asked for themselves
-			return send(n, b)
-		}); err != nil {
-			return n, err
-		}
-	}
-	return 0, nil
+	return slices.DeleteFunc(members, omitted), nil
 }

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/vproc/place"
 )
 
 // places is a Places of a test: what is hidden, and where it lives.
@@ -29,12 +30,19 @@ func (p places) Lives(pid id.PID) id.Node { return p[pid] }
 
 func (places) InTransit(id.PID) bool { return false }
 
+func (places) Hold(id.PID) (func(), bool) { return func() {}, true }
+
+func (places) HoldMoves(id.PID) (place.Moves, func()) { return place.Moves{}, func() {} }
+
+func (places) Moves() place.Moves { return place.Moves{} }
+
 // arriving is a Places on whose node every process is in transit, until it has been asked for often enough.
-type arriving struct{ left *atomic.Int32 }
+type arriving struct {
+	places
+	left *atomic.Int32
+}
 
 func (a arriving) Hidden(id.PID) bool { return a.left.Add(-1) >= 0 }
-
-func (arriving) Lives(id.PID) id.Node { return 0 }
 
 func (arriving) InTransit(id.PID) bool { return true }
 
@@ -43,7 +51,7 @@ func TestProcessInTransit(t *testing.T) {
 	needRoot(t)
 	pid := id.PID(sleeper(t, 0).Process.Pid)
 	var left atomic.Int32
-	dial := start(t, map[id.Node]Service{2: nodeOf(t, "/proc", 2, places{pid: 3}), 3: nodeOf(t, "/proc", 3, arriving{&left})})
+	dial := start(t, map[id.Node]Service{2: nodeOf(t, "/proc", 2, places{pid: 3}), 3: nodeOf(t, "/proc", 3, arriving{left: &left})})
 	where := func(absences int32, timeout int) (p api.ProcessPlace, err error) {
 		left.Store(absences)
 		err = dial().Call(testContext(t), api.ProcessWhere, api.WhereProcess{PID: pid, Node: 2, Timeout: timeout}, &p)

@@ -89,6 +89,7 @@ type ListReply struct {
 	Processes     []*ProcessMessage      `protobuf:"bytes,1,rep,name=processes,proto3" json:"processes,omitempty"`
 	Load          *LoadMessage           `protobuf:"bytes,2,opt,name=load,proto3" json:"load,omitempty"`
 	Moved         []*Moved               `protobuf:"bytes,3,rep,name=moved,proto3" json:"moved,omitempty"` // of those that were named: what lives elsewhere
+	Moves         []byte                 `protobuf:"bytes,4,opt,name=moves,proto3" json:"moves,omitempty"` // with load, if none was named: an encoded place.Moves
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -140,6 +141,13 @@ func (x *ListReply) GetLoad() *LoadMessage {
 func (x *ListReply) GetMoved() []*Moved {
 	if x != nil {
 		return x.Moved
+	}
+	return nil
+}
+
+func (x *ListReply) GetMoves() []byte {
+	if x != nil {
+		return x.Moves
 	}
 	return nil
 }
@@ -788,6 +796,8 @@ type Target struct {
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                                 // negative: a process group
 	StartTicks    uint64                 `protobuf:"varint,2,opt,name=start_ticks,json=startTicks,proto3" json:"start_ticks,omitempty"` // 0: any
 	Surrogate     bool                   `protobuf:"varint,3,opt,name=surrogate,proto3" json:"surrogate,omitempty"`
+	Report        bool                   `protobuf:"varint,4,opt,name=report,proto3" json:"report,omitempty"` // for a group: skip its migrating members, and report them in ActReply.moves
+	Group         int32                  `protobuf:"varint,5,opt,name=group,proto3" json:"group,omitempty"`   // for a process: if not 0, act only if it is in this group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -841,6 +851,20 @@ func (x *Target) GetSurrogate() bool {
 		return x.Surrogate
 	}
 	return false
+}
+
+func (x *Target) GetReport() bool {
+	if x != nil {
+		return x.Report
+	}
+	return false
+}
+
+func (x *Target) GetGroup() int32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
 }
 
 type SignalRequest struct {
@@ -984,6 +1008,7 @@ type ActReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Errnos        []uint32               `protobuf:"varint,1,rep,packed,name=errnos,proto3" json:"errnos,omitempty"`
 	Moved         []uint32               `protobuf:"varint,2,rep,packed,name=moved,proto3" json:"moved,omitempty"` // none, or for each target the node it lives on, where nothing was done here; 0: it was done
+	Moves         [][]byte               `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`         // none, or for each target an encoded place.Moves
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1028,6 +1053,13 @@ func (x *ActReply) GetErrnos() []uint32 {
 func (x *ActReply) GetMoved() []uint32 {
 	if x != nil {
 		return x.Moved
+	}
+	return nil
+}
+
+func (x *ActReply) GetMoves() [][]byte {
+	if x != nil {
+		return x.Moves
 	}
 	return nil
 }
@@ -1136,11 +1168,12 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\vListRequest\x12\x12\n" +
 	"\x04pids\x18\x01 \x03(\x05R\x04pids\x12\x14\n" +
 	"\x05login\x18\x02 \x01(\bR\x05login\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\rR\x03uid\"\x98\x01\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\"\xae\x01\n" +
 	"\tListReply\x127\n" +
 	"\tprocesses\x18\x01 \x03(\v2\x19.ssi.vproc.ProcessMessageR\tprocesses\x12*\n" +
 	"\x04load\x18\x02 \x01(\v2\x16.ssi.vproc.LoadMessageR\x04load\x12&\n" +
-	"\x05moved\x18\x03 \x03(\v2\x10.ssi.vproc.MovedR\x05moved\"-\n" +
+	"\x05moved\x18\x03 \x03(\v2\x10.ssi.vproc.MovedR\x05moved\x12\x14\n" +
+	"\x05moves\x18\x04 \x01(\fR\x05moves\"-\n" +
 	"\x05Moved\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\"\x9f\x06\n" +
@@ -1214,12 +1247,14 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\x03 \x03(\rR\x06groups\x12\x12\n" +
-	"\x04caps\x18\x04 \x01(\x04R\x04caps\"Y\n" +
+	"\x04caps\x18\x04 \x01(\x04R\x04caps\"\x87\x01\n" +
 	"\x06Target\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x1f\n" +
 	"\vstart_ticks\x18\x02 \x01(\x04R\n" +
 	"startTicks\x12\x1c\n" +
-	"\tsurrogate\x18\x03 \x01(\bR\tsurrogate\"\xac\x01\n" +
+	"\tsurrogate\x18\x03 \x01(\bR\tsurrogate\x12\x16\n" +
+	"\x06report\x18\x04 \x01(\bR\x06report\x12\x14\n" +
+	"\x05group\x18\x05 \x01(\x05R\x05group\"\xac\x01\n" +
 	"\rSignalRequest\x12)\n" +
 	"\x06caller\x18\x01 \x01(\v2\x11.ssi.vproc.CallerR\x06caller\x12+\n" +
 	"\atargets\x18\x02 \x03(\v2\x11.ssi.vproc.TargetR\atargets\x12\x16\n" +
@@ -1229,10 +1264,11 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\x06caller\x18\x01 \x01(\v2\x11.ssi.vproc.CallerR\x06caller\x12+\n" +
 	"\atargets\x18\x02 \x03(\v2\x11.ssi.vproc.TargetR\atargets\x12\x12\n" +
 	"\x04nice\x18\x03 \x01(\x11R\x04nice\x12+\n" +
-	"\alimited\x18\x04 \x01(\v2\x11.ssi.vproc.CallerR\alimited\"8\n" +
+	"\alimited\x18\x04 \x01(\v2\x11.ssi.vproc.CallerR\alimited\"N\n" +
 	"\bActReply\x12\x16\n" +
 	"\x06errnos\x18\x01 \x03(\rR\x06errnos\x12\x14\n" +
-	"\x05moved\x18\x02 \x03(\rR\x05moved\" \n" +
+	"\x05moved\x18\x02 \x03(\rR\x05moved\x12\x14\n" +
+	"\x05moves\x18\x03 \x03(\fR\x05moves\" \n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\":\n" +
 	"\n" +

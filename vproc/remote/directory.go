@@ -26,7 +26,7 @@ func (m *Remote) toDirectory(ctx context.Context, r *call.Request, pid id.PID) c
 		o = m.toProcess(ctx, &to, pid)
 	}
 	if o.Continue { // it lives here, but the caller's kernel does not know the directory
-		return call.Outcome{Reply: m.outcome(ctx, &to, nil)}
+		return call.Outcome{Reply: m.outcome(ctx, ask{r: &to})}
 	}
 	return o
 }

@@ -20,7 +20,8 @@
 // (Config.Lives). Both that node and the home node, where a surrogate holds the PID, know the location. Other nodes
 // send the call to the home node, receive a redirect, and resend the call with the same Origin. A node that does not
 // have the process returns ESRCH, or redirects to itself while the process is in transit; the caller then waits and
-// starts again (place.Search).
+// starts again (place.Search). A call to several processes is repeated for each one that a migration has hidden from
+// it (place.Moves).
 //
 // On the home node, the kernel delivers signals directly to the surrogate, which is responsible for forwarding them. A
 // surrogate's calls on itself apply to the surrogate. SIGSTOP, SIGCONT and calls that read or change attributes are
@@ -61,6 +62,10 @@
 //   - si_pid is the helper's PID if a signal is sent individually to processes on the caller's own node, comes from a
 //     process in PID range 0, or goes to a node where another process represents the caller. The kernel does not allow
 //     overriding si_pid with the codes of kill(2) and tgkill(2) (do_rt_sigqueueinfo in kernel/signal.c).
+//     A signal to a process of another home node that is migrating away counts as sent individually.
+//   - The kernel executes a call to a local process after the daemon has released it. A signal is lost if its caller
+//     does not run again until a migration has both started and been committed.
+//   - A call to several processes can reach a migrating process twice.
 //   - If the caller's daemon restarts and retries a call to a placed process that has since exited, the call fails
 //     with ESRCH although it may have been executed.
 //   - SIGSTOP sent through a pidfd opened on the home node stops the surrogate.

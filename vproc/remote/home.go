@@ -46,20 +46,20 @@ func (m *Remote) ServeCall(ctx context.Context, from id.Node, b []byte) ([]byte,
 		return nil, m.errClosed("call")
 	}
 	defer leave()
-	if n, ok := m.elsewhere(a.r); ok {
-		return encodeMoved(n), nil
-	}
-	var reply call.Reply
-	switch {
-	case !m.mine(a.r, a.file) || m.empty(a.r):
-		reply.Errno = unix.ESRCH
-	case a.r.Nr == call.PidfdOpen:
-		reply = m.openHere(a.r)
+	reply, redirect := call.Reply{Errno: unix.ESRCH}, id.Node(0)
+	switch t := a.r.Target(); {
+	case a.member != 0:
+		reply, redirect = m.serveProcess(ctx, a.member, a)
+	case t.Kind == call.OfProcess:
+		reply, redirect = m.serveProcess(ctx, id.PID(t.ID), a)
+	case !m.mine(a.r, a.file):
+	case t.Kind == call.ByFile:
+		reply = m.outcome(ctx, a)
 	default:
-		reply = m.outcome(ctx, a.r, a.file)
+		reply = m.serveMany(ctx, a, t)
 	}
-	if t := a.r.Target(); reply.Errno == unix.ESRCH && t.Kind == call.OfProcess && m.inTransit(id.PID(t.ID)) {
-		return encodeMoved(m.self), nil
+	if redirect != 0 {
+		return encodeMoved(redirect), nil
 	}
 	return reply.Append(nil), nil
 }
@@ -82,11 +82,9 @@ func (m *Remote) admit(from id.Node, r *call.Request) error {
 	return nil
 }
 
-// mine tells whether processes of this node can be meant.
+// mine reports whether a call to a pidfd or to several processes can mean processes of this node.
 func (m *Remote) mine(r *call.Request, file *target) bool {
 	switch t := r.Target(); t.Kind {
-	case call.OfProcess:
-		return m.executes(id.PID(t.ID))
 	case call.OfGroup:
 		return t.ID < 1<<31 && id.PID(t.ID).Home() != 0
 	case call.OfUser, call.Everyone:
@@ -105,8 +103,9 @@ func (m *Remote) empty(r *call.Request) bool {
 }
 
 // outcome is execute with what went wrong here as an error number.
-func (m *Remote) outcome(ctx context.Context, r *call.Request, file *target) call.Reply {
-	reply, err := m.execute(ctx, r, file)
+func (m *Remote) outcome(ctx context.Context, a ask) call.Reply {
+	r := a.r
+	reply, err := m.execute(ctx, a)
 	if err == nil {
 		return reply
 	}

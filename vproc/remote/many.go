@@ -10,8 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/place"
 )
 
 // maxMembers is how many processes or threads of this node one call reaches. A
@@ -26,11 +28,11 @@ const killRounds = 8
 // kernel's own way reaches nobody that is protected, it goes; otherwise the
 // processes are called one by one, and a process that is created meanwhile may
 // miss it (but see killRounds).
-func (m *Remote) runMany(r *call.Request, t call.Target, s *slot) (call.Reply, error) {
+func (m *Remote) runMany(r *call.Request, t call.Target, moves place.Moves, s *slot) (call.Reply, error) {
 	here := named(r, t)
 	switch {
-	case m.singly(r, t):
-		return m.oneByOne(r, t, s)
+	case m.singly(r, t) || len(moves.Moving) > 0:
+		return m.oneByOne(r, t, moves.Moving, s)
 	case manner(r) == call.Asks:
 		return askKernel(here)
 	}
@@ -91,9 +93,8 @@ func only(r *call.Request, pid int) *call.Request {
 	return &here
 }
 
-// oneByOne executes r for each process it means but the protected ones and, for
-// kill(-1), the caller.
-func (m *Remote) oneByOne(r *call.Request, t call.Target, s *slot) (call.Reply, error) {
+// oneByOne executes r for each process that it means, except those that are protected or in skip.
+func (m *Remote) oneByOne(r *call.Request, t call.Target, skip []id.PID, s *slot) (call.Reply, error) {
 	if s != nil {
 		sys.StoreKept(s.begun(), 0) // from here on nobody knows how far it came
 	}
@@ -105,12 +106,16 @@ func (m *Remote) oneByOne(r *call.Request, t call.Target, s *slot) (call.Reply, 
 	for _, p := range m.protected() {
 		called[p] = true
 	}
-	if t.Kind == call.Everyone && r.Caller.Node == m.self {
-		called[int(r.Caller.PID)] = true
+	for _, pid := range skip {
+		called[int(pid)] = true
 	}
 	var replies []call.Reply
 	for range rounds {
-		members, err := m.members(r, t, called)
+		all, err := listProcesses()
+		var members []process
+		if err == nil {
+			members, err = m.members(r, t, slices.DeleteFunc(all, func(p process) bool { return called[p.pid] }))
+		}
 		if err == nil && len(members) == 0 {
 			break
 		}
@@ -131,6 +136,23 @@ func (m *Remote) oneByOne(r *call.Request, t call.Target, s *slot) (call.Reply, 
 		}
 	}
 	return combine(r, replies), nil
+}
+
+// runMember executes a call to several processes for only one, if it is among them. The call is not recorded.
+func (m *Remote) runMember(r *call.Request, pid id.PID) call.Reply {
+	own, ok := proc.RelativesOf(int32(pid))
+	if !ok {
+		return call.Reply{Errno: unix.ESRCH}
+	}
+	members, err := m.members(r, r.Target(), []process{{int(pid), int(own.Parent), int(own.Group)}})
+	var replies []call.Reply
+	if err == nil {
+		replies, err = m.callMembers(r, members)
+	}
+	if err != nil {
+		return call.Reply{Errno: sys.Errno(err)}
+	}
+	return combine(r, replies)
 }
 
 // callMembers executes r for each of members.
@@ -207,17 +229,14 @@ func (m *Remote) reaches(r *call.Request, t call.Target) bool {
 // process is what /proc says of one process, or of a thread of it.
 type process struct{ pid, parent, pgrp int }
 
-// members lists those here that r means and that are not in skip. Deputies,
-// children of this process, are not.
-func (m *Remote) members(r *call.Request, t call.Target, skip map[int]bool) ([]process, error) {
-	all, err := listProcesses()
-	if err != nil {
-		return nil, err
-	}
+// members selects the local processes that r means. That excludes deputies, which are children of this process, and
+// the caller of kill(-1).
+func (m *Remote) members(r *call.Request, t call.Target, all []process) ([]process, error) {
 	self := os.Getpid()
 	var members []process
 	for _, p := range all {
-		if skip[p.pid] || p.pid == 1 && t.Kind == call.Everyone || p.parent == self {
+		isCaller := p.pid == int(r.Caller.PID) && (r.Caller.Node == m.self || id.PID(p.pid).Home() != 0)
+		if t.Kind == call.Everyone && (p.pid == 1 || isCaller) || p.parent == self {
 			continue
 		}
 		switch t.Kind {

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -29,64 +30,127 @@ func (m *Remote) place(pid id.PID) id.Node {
 // native tells whether a process is here, if there is one.
 func (m *Remote) native(pid id.PID) bool { return m.place(pid) == m.self }
 
-// elsewhere is the node that is to be asked for r instead of this one, its home.
-// file is the target of a call by pidfd, which means what was here when it was
-// opened. A call that was begun here before the process was placed stays here: it
-// is not to be done twice.
-func (m *Remote) elsewhere(r *call.Request) (n id.Node, ok bool) {
-	t := r.Target()
-	if t.Kind != call.OfProcess || id.PID(t.ID).Home() != m.self {
-		return 0, false
-	}
-	n = m.place(id.PID(t.ID))
-	return n, n != m.self && (manner(r) != call.Once || !m.answers.knows(r.Origin))
-}
+// settled reports whether a process is here, if there is one, and the caller's kernel can execute a call to it.
+func (m *Remote) settled(pid id.PID) bool { return m.native(pid) && !m.cfg.Transits.InTransit(pid) }
 
-// inTransit reports whether a process that was not found here is migrating to or from this node.
-func (m *Remote) inTransit(pid id.PID) bool { return m.cfg.InTransit != nil && m.cfg.InTransit(pid) }
+// elsewhere returns the node that runs a process of this home node, or 0.
+func (m *Remote) elsewhere(pid id.PID) id.Node {
+	if n := m.place(pid); pid.Home() == m.self && n != m.self {
+		return n
+	}
+	return 0
+}
 
 // askPlace executes a call on the node that runs process pid, and returns that node. If it is this one, there is no
 // reply, and the caller's kernel must execute the call. While the process is in transit, askPlace waits.
 func (m *Remote) askPlace(ctx context.Context, pid id.PID, a ask) (reply call.Reply, at id.Node) {
 	search := place.Search{First: pid.Home()}
-	if m.native(pid) {
-		return call.Reply{}, m.self
-	} else if m.mayBeOrphan(pid) {
+	if m.mayBeOrphan(pid) {
 		var unsure bool
 		if search.First, unsure = m.search(ctx, pid); unsure { // ESRCH would mean that the process has ended
 			return call.Reply{Errno: unix.ETIMEDOUT}, 0
 		}
 	}
-	for n := search.First; n != 0; {
+	n := search.First
+	if m.native(pid) && n != m.self {
+		n, _ = search.Next(n, m.self)
+	}
+	reply, at = m.follow(ctx, &search, n, pid, a)
+	if at == 0 && reply.Errno == unix.ESRCH && m.forsaken(ctx, pid, a.r) {
+		return call.Reply{}, m.self
+	}
+	return reply, at
+}
+
+// follow continues a search at node n. Its results are those of askPlace. at is 0 if the process was not found, or if
+// this daemon has executed the call.
+func (m *Remote) follow(ctx context.Context, search *place.Search, n id.Node, pid id.PID,
+	a ask) (reply call.Reply, at id.Node) {
+	for n != 0 {
 		var redirect id.Node
-		switch {
-		case n == m.self && m.native(pid):
+		switch at = n; {
+		case n == m.self && a.member == 0 && m.settled(pid):
 			return call.Reply{}, m.self
-		case n == m.self && m.inTransit(pid):
-			redirect = m.self
-		case n == m.self && pid.Home() == m.self:
-			redirect = m.place(pid)
+		case n == m.self && a.r.Nr == call.PidfdOpen: // only the kernel can execute it
+			if redirect = m.redirect(pid); m.native(pid) && m.accepts(pid) {
+				return call.Reply{}, m.self
+			}
+			reply.Errno = unix.ESRCH
 		case n == m.self:
+			reply, redirect = m.serveProcess(ctx, pid, a)
+			at = 0
 		case !m.up(n):
 			return call.Reply{Errno: unix.ESRCH}, n
 		default:
-			if reply, redirect = m.ask(ctx, n, a); redirect == 0 && reply.Errno != unix.ESRCH {
-				return reply, n
-			}
+			reply, redirect = m.ask(ctx, n, a)
+		}
+		if redirect == 0 && reply.Errno != unix.ESRCH {
+			return reply, at
 		}
 		var inTransit bool
 		if n, inTransit = search.Next(n, redirect); inTransit && retry.Pause(ctx, place.TransitPause) != nil {
 			return call.Reply{Errno: unix.ETIMEDOUT}, 0
 		}
 	}
-	if m.cfg.Forsaken != nil && m.cfg.Forsaken(pid) {
-		return call.Reply{}, m.self
-	}
 	return call.Reply{Errno: unix.ESRCH}, 0
 }
 
-// executes tells whether calls of other nodes to pid, or to a pidfd of it, are
-// executed here, after elsewhere has said that no other node is to be asked.
+// forsaken reports whether only the local surrogate of a process is left, after r has failed with ESRCH.
+func (m *Remote) forsaken(ctx context.Context, pid id.PID, r *call.Request) bool {
+	if m.cfg.Forsaken == nil || m.elsewhere(pid) == 0 {
+		return false
+	}
+	if r.Nr == call.Tgkill || r.Nr == call.RtTgsigqueueinfo { // perhaps only the thread is missing
+		reply, _ := m.follow(ctx, &place.Search{First: m.self}, m.self, pid, ask{r: existenceOf(r, pid)})
+		if reply.Errno != unix.ESRCH {
+			return false
+		}
+	}
+	return m.cfg.Forsaken(pid)
+}
+
+// accepts reports whether a local process can take a call now.
+func (m *Remote) accepts(pid id.PID) bool {
+	release, ok := m.cfg.Transits.Hold(pid)
+	if ok {
+		release()
+	}
+	return ok
+}
+
+// redirect returns the redirect for a process that was not found here; see place.Search.
+func (m *Remote) redirect(pid id.PID) id.Node {
+	if m.cfg.Transits.InTransit(pid) {
+		return m.self
+	}
+	return m.elsewhere(pid)
+}
+
+// serveProcess executes a call to one process if it is here. Otherwise it returns ESRCH and the redirect. A call that
+// has been executed here gets its recorded result, even if the process has left since.
+func (m *Remote) serveProcess(ctx context.Context, pid id.PID, a ask) (reply call.Reply, redirect id.Node) {
+	reply.Errno = unix.ESRCH
+	if a.member == 0 && manner(a.r) == call.Once && m.answers.knows(a.r.Origin) {
+		reply = m.outcome(ctx, a)
+	} else if release, ok := m.cfg.Transits.Hold(pid); ok {
+		defer release()
+		switch {
+		case !m.native(pid) || pid.Home() == 0:
+		case a.r.Nr == call.PidfdOpen:
+			reply = m.openHere(a.r)
+		case a.member == 0:
+			reply = m.outcome(ctx, a)
+		case !slices.Contains(m.protected(), int(pid)):
+			return m.runMember(a.r, pid), 0
+		}
+	}
+	if reply.Errno == unix.ESRCH {
+		redirect = m.redirect(pid)
+	}
+	return reply, redirect
+}
+
+// executes reports whether calls of other nodes to a pidfd of pid are executed here.
 func (m *Remote) executes(pid id.PID) bool {
 	home := pid.Home()
 	return home == m.self || home != 0 && m.native(pid)

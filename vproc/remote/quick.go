@@ -38,7 +38,7 @@ func (m *Remote) quickProcess(r *call.Request, pid id.PID) (o call.Outcome, ok b
 		return call.Outcome{Continue: true}, true
 	case manner(r) == call.Refused:
 		return m.quickRefuse(r)
-	case m.native(pid), m.ownThread(r, pid):
+	case m.settled(pid), m.ownThread(r, pid):
 		return call.Outcome{Continue: true}, !r.SendsMigrate()
 	case m.nowhere(pid):
 		return absent(int(pid)), true

@@ -77,7 +77,11 @@ func (m *Remote) refuse(ctx context.Context, r *call.Request) call.Outcome {
 
 // exists asks whether there is a process or thread.
 func (m *Remote) exists(ctx context.Context, r *call.Request, pid id.PID) call.Reply {
-	q := &call.Request{Nr: call.Getpgid, Args: [6]uint64{uint64(pid)}, Caller: r.Caller, Origin: r.Origin}
-	reply, _ := m.askPlace(ctx, pid, ask{r: q})
+	reply, _ := m.askPlace(ctx, pid, ask{r: existenceOf(r, pid)})
 	return reply
+}
+
+// existenceOf returns a call by the caller of r that fails only if pid does not exist.
+func existenceOf(r *call.Request, pid id.PID) *call.Request {
+	return &call.Request{Nr: call.Getpgid, Args: [6]uint64{uint64(pid)}, Caller: r.Caller, Origin: r.Origin}
 }

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
+	"ssi/vproc/place"
 )
 
 // Peers is the other nodes.
@@ -26,6 +27,13 @@ type Peers interface {
 	Nodes() []id.Node
 	// Call asks a node. It ends with an error when the node leaves the membership.
 	Call(ctx context.Context, n id.Node, method string, req, reply proto.Message) error
+}
+
+// Transits is the part of place.Table that records migrations.
+type Transits interface {
+	InTransit(pid id.PID) bool
+	Hold(pid id.PID) (release func(), ok bool)
+	HoldMoves(group id.PID) (m place.Moves, release func())
 }
 
 // Config is what a Remote is made of.
@@ -50,9 +58,8 @@ type Config struct {
 	// something here (its surrogate) holds its number. ok is false for all others. It is
 	// asked for nearly each call and must not wait.
 	Lives func(pid id.PID) (n id.Node, ok bool)
-	// InTransit, if set, reports whether a process of another home node is migrating to or from this node. It must not
-	// wait.
-	InTransit func(pid id.PID) bool
+	// Transits, if set, knows the migrations to and from this node.
+	Transits Transits
 	// Spread, if set, reports whether a process group that was created here may have members on other nodes.
 	Spread func(group id.PID) bool
 	// AwaitOutage, if set, waits until this node has no lease. It returns false if ctx ends first.
@@ -103,6 +110,9 @@ type Remote struct {
 func New(c Config) (*Remote, error) {
 	if !c.Self.Valid() {
 		return nil, fmt.Errorf("remote: %d is not a node", c.Self)
+	}
+	if c.Transits == nil {
+		c.Transits = place.New(c.Self)
 	}
 	m := &Remote{self: c.Self, cfg: c, log: c.Log, turns: turns{held: map[int]*turn{}}}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
@@ -191,7 +201,7 @@ func (m *Remote) toProcess(ctx context.Context, r *call.Request, pid id.PID) cal
 	switch {
 	case manner(r) == call.Refused:
 		return m.refuse(ctx, r)
-	case m.native(pid), m.ownThread(r, pid):
+	case m.settled(pid), m.ownThread(r, pid):
 		return m.toNative(r, pid)
 	case id.PID(r.Caller.PID) == pid:
 		return call.Outcome{Continue: true}

@@ -69,19 +69,19 @@ func (t *turns) take(pid int) (leave func()) {
 	}
 }
 
-// execute has this kernel carry out r, whose target is checked: one process, or
-// those of a group, a user or everyone that are here. file is the target of a call
-// by pidfd.
-func (m *Remote) execute(ctx context.Context, r *call.Request, file *target) (call.Reply, error) {
-	run := func(s *slot) (call.Reply, error) { return m.run(r, file, s) }
-	if manner(r) == call.Once {
-		return m.answers.do(ctx, r, run)
+// execute executes a call whose target has been checked: one process, or the local processes of a group, a user or
+// everyone.
+func (m *Remote) execute(ctx context.Context, a ask) (call.Reply, error) {
+	run := func(s *slot) (call.Reply, error) { return m.run(a, s) }
+	if manner(a.r) == call.Once {
+		return m.answers.do(ctx, a.r, run)
 	}
 	return run(nil)
 }
 
-// run executes r; what is kept of it goes to s, which is nil if nothing is.
-func (m *Remote) run(r *call.Request, file *target, s *slot) (call.Reply, error) {
+// run executes a call, and records it in s unless that is nil.
+func (m *Remote) run(a ask, s *slot) (call.Reply, error) {
+	r, file := a.r, a.file
 	switch t := r.Target(); t.Kind {
 	case call.OfProcess:
 		if reply, taken := m.moves(r, int(t.ID)); taken {
@@ -89,7 +89,7 @@ func (m *Remote) run(r *call.Request, file *target, s *slot) (call.Reply, error)
 		}
 		return m.runOne(r, s)
 	case call.OfGroup, call.OfUser, call.Everyone:
-		return m.runMany(r, t, s)
+		return m.runMany(r, t, a.moves, s)
 	case call.ByFile:
 		fd, err := m.openTarget(file)
 		if err != nil {

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 
@@ -9,22 +10,79 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/vproc/place"
 )
 
-// toMany is for a call that means a group, a user or everyone: first the other
-// nodes, all at once, then this one.
+// toMany executes a call to a group, a user or everyone: on all other nodes in parallel, then on this one, and last
+// for each process that a migration has hidden from them (place.Moves).
 func (m *Remote) toMany(ctx context.Context, r *call.Request, t call.Target) call.Outcome {
 	asking, done := m.whileNeeded(ctx, r, t)
-	all := m.askOthers(asking, r)
+	all, reports := m.askOthers(asking, r)
 	done()
 	replies := slices.DeleteFunc(all, func(one call.Reply) bool { return one.Errno == unix.ETIMEDOUT })
 	if len(replies) < len(all) && m.spansNodes(r, t) {
 		return call.Fail(unix.ETIMEDOUT) // success on this node must not hide the missed members
 	}
-	if reply, ok := m.here(ctx, r, t, combine(r, replies)); ok {
-		return call.Outcome{Reply: reply}
+	moves, release := m.holdMoves(r, t)
+	reports[m.self] = moves
+	missed := place.Missed(slices.Collect(maps.Values(reports))...)
+	if len(missed) == 0 && len(moves.Moving) == 0 {
+		defer release()
+		reply, ok := m.here(ctx, r, t, combine(r, replies))
+		return call.Outcome{Continue: !ok, Reply: reply}
 	}
-	return call.Outcome{Continue: true}
+	replies = append(replies, m.outcome(ctx, ask{r: r, moves: moves}))
+	release()
+	for _, pid := range missed {
+		search := place.Search{First: firstToAsk(pid, reports)}
+		reply, _ := m.follow(ctx, &search, search.First, pid, ask{r: r, member: pid})
+		if reply.Errno == unix.ETIMEDOUT {
+			return call.Fail(unix.ETIMEDOUT)
+		}
+		replies = append(replies, reply)
+	}
+	return call.Outcome{Reply: combine(r, replies)}
+}
+
+// holdMoves is Transits.HoldMoves for a call. SIGMIGRATE does not pursue a process that is already migrating.
+func (m *Remote) holdMoves(r *call.Request, t call.Target) (_ place.Moves, release func()) {
+	switch {
+	case r.SendsMigrate():
+		return place.Moves{}, func() {}
+	case t.Kind == call.OfGroup:
+		return m.cfg.Transits.HoldMoves(id.PID(t.ID))
+	}
+	return m.cfg.Transits.HoldMoves(0)
+}
+
+// firstToAsk returns the home node of a missed process. If that is down or too old to send a report, it returns a node
+// that has skipped the process.
+func firstToAsk(pid id.PID, reports map[id.Node]place.Moves) id.Node {
+	if _, ok := reports[pid.Home()]; !ok {
+		for n, moves := range reports {
+			if moves.Skips(pid) {
+				return n
+			}
+		}
+	}
+	return pid.Home()
+}
+
+// serveMany executes this node's part of another node's call to several processes.
+func (m *Remote) serveMany(ctx context.Context, a ask, t call.Target) call.Reply {
+	wanted, reply := a.r.OutLen == wantMoves, call.Reply{Errno: unix.ESRCH}
+	if wanted {
+		var release func()
+		a.moves, release = m.holdMoves(a.r, t)
+		defer release()
+	}
+	if !m.empty(a.r) {
+		reply = m.outcome(ctx, a)
+	}
+	if wanted {
+		reply.Out = a.moves.Encode()
+	}
+	return reply
 }
 
 // whileNeeded returns a context that ends when this node has no lease, unless t spans nodes. done must be called.
@@ -47,9 +105,10 @@ func (m *Remote) spansNodes(r *call.Request, t call.Target) bool {
 		home == m.self && m.cfg.Spread != nil && m.cfg.Spread(id.PID(t.ID))
 }
 
-// askOthers has all other nodes that are UP execute r.
-func (m *Remote) askOthers(ctx context.Context, r *call.Request) []call.Reply {
-	// it has its turn
+// askOthers has all other nodes that are UP execute r. It returns their replies and reports.
+func (m *Remote) askOthers(ctx context.Context, r *call.Request) ([]call.Reply, map[id.Node]place.Moves) {
+	r = new(*r)
+	r.OutLen = wantMoves
 	others := slices.DeleteFunc(slices.Clone(m.cfg.Peers.Nodes()), func(n id.Node) bool { return n == m.self })
 	replies := make([]call.Reply, len(others))
 	one := func(i int) {
@@ -66,7 +125,13 @@ func (m *Remote) askOthers(ctx context.Context, r *call.Request) []call.Reply {
 		one(0)
 	}
 	wg.Wait()
-	return replies
+	reports := map[id.Node]place.Moves{}
+	for i, n := range others {
+		if moves, ok := place.DecodeMoves(replies[i].Out); ok {
+			reports[n] = moves
+		}
+	}
+	return replies, reports
 }
 
 // here does the part of this node and returns the outcome of the whole. ok is
@@ -83,7 +148,7 @@ func (m *Remote) here(ctx context.Context, r *call.Request, t call.Target,
 	case r.Nr == call.Kill:
 		return m.groupHere(r, t, theirs)
 	}
-	return combine(r, []call.Reply{theirs, m.outcome(ctx, r, nil)}), true
+	return combine(r, []call.Reply{theirs, m.outcome(ctx, ask{r: r})}), true
 }
 
 // groupHere does the part of this node of a signal to a group of which there is

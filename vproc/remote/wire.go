@@ -8,6 +8,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/wire"
+	"ssi/vproc/place"
 )
 
 // The methods of the service, both with google.protobuf.BytesValue each way.
@@ -45,38 +46,62 @@ func decodeTarget(b []byte) (t target, err error) {
 	return t, nil
 }
 
-// ask is a call as it goes to another node: one byte that says whether it is aimed
-// at a pidfd, the target of that, and the request.
+// ask is a call for another node. It is encoded as its form, file or member if the form has one, and the request.
 type ask struct {
-	file *target // of a call of kind ByFile
-	r    *call.Request
+	file   *target // the process of a call of kind ByFile
+	member id.PID  // if not 0, a call to several processes is executed only for this one
+	r      *call.Request
+
+	moves place.Moves // not encoded: the executing node's own report
 }
+
+// The forms of an ask. Release e6d5524d rejects formMember.
+const (
+	formPlain = iota
+	formFile
+	formMember // followed by 4 bytes, little-endian
+)
+
+// wantMoves is the OutLen of a call to several processes whose Out should be an encoded place.Moves. Such calls have
+// no other output, and release e6d5524d sends none. A node skips migrating processes only for a caller that sets it.
+const wantMoves = 1
 
 func (a ask) encode() []byte {
 	b := make([]byte, 0, 256+len(a.r.In)+5*len(a.r.Caller.Groups))
-	if a.file == nil {
-		b = append(b, 0)
-	} else {
-		b = a.file.append(append(b, 1))
+	switch {
+	case a.file != nil:
+		b = a.file.append(append(b, formFile))
+	case a.member != 0:
+		b = binary.LittleEndian.AppendUint32(append(b, formMember), uint32(a.member))
+	default:
+		b = append(b, formPlain)
 	}
 	return a.r.Append(b)
 }
 
 func decodeAsk(b []byte) (a ask, err error) {
-	if len(b) == 0 || b[0] > 1 {
+	if len(b) == 0 {
 		return ask{}, errWire
 	}
-	byFile := b[0] == 1
-	b = b[1:]
-	if byFile {
+	form, b := b[0], b[1:]
+	switch {
+	case form == formFile:
 		t, err := decodeTarget(b)
 		if err != nil {
 			return ask{}, err
 		}
 		a.file, b = &t, b[targetSize:]
+	case form == formMember && len(b) >= 4:
+		a.member, b = id.PID(binary.LittleEndian.Uint32(b)), b[4:]
+	case form != formPlain:
+		return ask{}, errWire
 	}
-	a.r, err = call.DecodeRequest(b)
-	if err != nil || byFile != (a.r.Target().Kind == call.ByFile) {
+	if a.r, err = call.DecodeRequest(b); err != nil {
+		return ask{}, errWire
+	}
+	kind := a.r.Target().Kind
+	toMany := kind == call.OfGroup || kind == call.OfUser || kind == call.Everyone
+	if (form == formFile) != (kind == call.ByFile) || form == formMember && (a.member <= 0 || !toMany) {
 		return ask{}, errWire
 	}
 	return a, nil

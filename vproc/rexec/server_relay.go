@@ -83,7 +83,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	r.reconnecting.Store(true)
 	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
-		s.c.Places.Back(pid)
+		s.c.Places.Returned(pid)
 	case !in.Forwarder && s.c.Places.Elsewhere(pid) != 0:
 		s.c.Places.Away(pid, in.Node)
 	}
