@@ -163,16 +163,14 @@ func TestLateHandler(t *testing.T) {
 	allFree(t, g)
 }
 
-// A program whose memory answers when it likes holds up itself alone.
-func TestMemoryThatHangs(t *testing.T) {
-	p, other := caller(t), caller(t)
-	h := &recorder{}
-	g := openWith(t, Config{Handler: h, Kept: map[uint64]*os.File{1: p.listener, 2: other.listener}}, limits{userCalls, callTime, lateTime})
+// hangingPage maps a page in p that blocks every access, and returns its userfaultfd and its address.
+func hangingPage(t *testing.T, p *program) (uffd, addr uint64) {
+	t.Helper()
 	fd := p.call(unix.SYS_USERFAULTFD, [6]uint64{unix.O_CLOEXEC})
 	if fd.Errno != 0 {
 		t.Skipf("userfaultfd: %v", fd.Errno)
 	}
-	addr := uint64(p.call(unix.SYS_MMAP, [6]uint64{0, 4096, unix.PROT_READ | unix.PROT_WRITE, unix.MAP_PRIVATE | unix.MAP_ANONYMOUS, 1<<64 - 1}).Ret)
+	addr = uint64(p.call(unix.SYS_MMAP, [6]uint64{0, 4096, unix.PROT_READ | unix.PROT_WRITE, unix.MAP_PRIVATE | unix.MAP_ANONYMOUS, 1<<64 - 1}).Ret)
 	api := make([]byte, 24) // struct uffdio_api
 	api[0] = 0xaa           // UFFD_API
 	if r := p.call(unix.SYS_IOCTL, [6]uint64{uint64(fd.Ret), 0xc018aa3f}, memArg{2, api}); r.Errno != 0 {
@@ -182,8 +180,17 @@ func TestMemoryThatHangs(t *testing.T) {
 	if r := p.call(unix.SYS_IOCTL, [6]uint64{uint64(fd.Ret), 0xc020aa00}, memArg{2, reg}); r.Errno != 0 {
 		t.Fatal(r.Errno)
 	}
+	return uint64(fd.Ret), addr
+}
+
+// A program whose memory answers when it likes holds up itself alone.
+func TestMemoryThatHangs(t *testing.T) {
+	p, other := caller(t), caller(t)
+	h := &recorder{}
+	g := openWith(t, Config{Handler: h, Kept: map[uint64]*os.File{1: p.listener, 2: other.listener}}, limits{userCalls, callTime, lateTime})
+	fd, addr := hangingPage(t, p)
 	p.order(order{Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{foreignPID(1), 7, addr, 0}})
-	event := p.call(unix.SYS_READ, [6]uint64{uint64(fd.Ret), 0, 32}, memArg{1, make([]byte, 32)}) // returns when the gate has met the page
+	event := p.call(unix.SYS_READ, [6]uint64{fd, 0, 32}, memArg{1, make([]byte, 32)}) // returns when the gate has met the page
 	if event.Errno != 0 {
 		t.Fatal(event.Errno)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/call"
 	"ssi/internal/testkit"
 )
 
@@ -29,4 +30,23 @@ func TestCheckShares(t *testing.T) {
 		})
 		testkit.Must(t, s.Close())
 	})
+}
+
+// Calls are charged to the real user, even in a set-user-ID program.
+func TestCallShares(t *testing.T) {
+	s, err := New(Config{})
+	testkit.Must(t, err)
+	pid := int32(0)
+	testkit.CheckShareSize(t, 16, func(uid uint32) func() {
+		pid++
+		c := &call.Caller{PID: pid, UID: uid, EUID: 0}
+		if e := s.enter(c); e != 0 {
+			if e != unix.EAGAIN {
+				t.Errorf("user %d, one call too many: %v", uid, e)
+			}
+			return nil
+		}
+		return func() { s.leave(c); s.calls.Done() }
+	})
+	testkit.Must(t, s.Close())
 }
