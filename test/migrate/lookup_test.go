@@ -83,9 +83,28 @@ func TestReturnWithManySignals(t *testing.T) {
 	c.Expect(nil, harness.DialogPrelude+`D=$(mktemp -dp /srv); python3 -c '`+countSignals+`' $D 100000000 & P=$!
 until [ -e $D/ready ]; do sleep 0.01; done
 migrate --memory full 2 $P >/dev/null
-onnode 2 sh -c ": >$D/watching; until ! grep -qs '^TracerPid:.0' /proc/$P/status; do :; done" & W=$!
+onnode 2 sh -c ": >$D/watching; while [ ! -e $D/moved ] && grep -qs '^TracerPid:.0' /proc/$P/status; do :; done" & W=$!
 until [ -e $D/watching ]; do sleep 0.01; done
-migrate --memory full 1 $P >/dev/null & M=$!
+{ migrate --memory full 1 $P >/dev/null; : >$D/moved; } & M=$!
 wait $W; for i in $(seq 3000); do kill -40 $P; done
 wait $M; kill -41 $P; wait $P; cat $D/count`, "^3000$")
+}
+
+// TestStopDuringMigration: SIGSTOP to a frozen process stops it, wherever it then is, and later signals reach it.
+func TestStopDuringMigration(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3)
+	for _, route := range [][2]int{{1, 2}, {2, 3}, {2, 1}} {
+		for _, delay := range []string{"0", "0.05"} { // during the dump, and while the memory is sent
+			c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv); python3 -c '%s' $D 100000000 & P=$!
+until [ -e $D/ready ]; do sleep 0.01; done
+migrate --memory full %[2]d $P >/dev/null
+onnode %[2]d sh -c ": >$D/watching; while [ ! -e $D/moved ] && grep -qs '^TracerPid:.0' /proc/$P/status; do :; done
+	sleep %[4]s; kill -STOP $P" & W=$!
+until [ -e $D/watching ]; do sleep 0.01; done
+migrate --memory full %[3]d $P 2>&1 | grep -v -e 'has moved' -e 'it is stopped'; : >$D/moved; wait $W
+until ssi ps -p $P -o stat= | grep -q T; do sleep 0.01; done
+kill -CONT $P; kill -41 $P; wait $P; cat $D/count`, countSignals, route[0], route[1], delay), "^0$")
+		}
+	}
 }

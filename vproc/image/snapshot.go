@@ -17,6 +17,9 @@ import (
 	"ssi/vproc/socket"
 )
 
+// ErrStopped is the error for a process that a signal has stopped.
+var ErrStopped = errors.New("it is stopped; send it SIGCONT first")
+
 // Snapshot is a process that stands still, and its description.
 type Snapshot struct {
 	*Process
@@ -56,7 +59,7 @@ func Unfit(pid, filters int) error {
 	case tracer != 0:
 		return fmt.Errorf("it is traced, or being migrated or saved, by process %d", tracer)
 	case bytes.HasPrefix(state, []byte("T")):
-		return errors.New("it is stopped; send it SIGCONT first")
+		return ErrStopped
 	}
 	return confined(pid, filters)
 }

@@ -28,6 +28,7 @@ type Process struct {
 	pidfd    int
 	heard    map[int]unix.WaitStatus // of threads, while another one was waited for
 	occupied bool
+	signaled bool   // see GroupStopped
 	bound    bool   // it dies with its tracer
 	code     uint64 // where the trampoline stands
 	covered  []byte // what was there
@@ -59,6 +60,12 @@ func Seize(ctx context.Context, pid int, told func()) (*Process, error) {
 	}
 	return p, nil
 }
+
+// GroupStopped reports whether a signal has stopped the process while it was seized. It stays stopped after Release.
+func (p *Process) GroupStopped() bool { return p.signaled }
+
+// noteStop records a PTRACE_EVENT_STOP; see "Group-stop" in ptrace(2).
+func (p *Process) noteStop(ws unix.WaitStatus) { p.signaled = ws.StopSignal() != unix.SIGTRAP }
 
 // Main is the first thread.
 func (p *Process) Main() *Thread { return p.Threads[0] }

@@ -69,6 +69,7 @@ func (t *Thread) awaitStop(ctx context.Context) error {
 		switch {
 		case err != nil:
 		case there && ws>>16 == unix.PTRACE_EVENT_STOP:
+			t.p.noteStop(ws)
 			return t.load()
 		case there:
 			err = cmp.Or(t.tracee().Interrupt(), unix.PtraceCont(t.TID, int(ws.StopSignal())))
@@ -207,6 +208,8 @@ func (t *Thread) until(goOn func(tid, signal int) error, by unix.Signal) error {
 			return err
 		case ws>>16 == unix.PTRACE_EVENT_EXIT:
 			return errDying
+		case ws>>16 == unix.PTRACE_EVENT_STOP:
+			t.p.noteStop(ws)
 		case ws>>16 != 0:
 		case ws.StopSignal() == by:
 			return nil

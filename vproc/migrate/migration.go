@@ -336,6 +336,10 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		}
 	}
 	g.announceCommit()
+	if i := slices.IndexFunc(g, func(m *source) bool { return m.p.GroupStopped() }); i >= 0 { // the copy would run
+		g.discardCopies()
+		return g.wrapError(g[i], image.ErrStopped)
+	}
 	left, err := g.endOriginals(eng, share)
 	for _, m := range left {
 		m.snapshot.LetGo()

@@ -129,7 +129,8 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 	defer quiet()
 	var firstSignal uint64
 	h.unsent, firstSignal = h.state.Signals()
-	h.p, err = surrogate.Hold(int(h.PID), surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal})
+	h.p, err = surrogate.Hold(int(h.PID),
+		surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal, ForwardStop: h.departed})
 	h.held <- err == nil
 	if conn != nil && err != nil {
 		_ = conn.Close()

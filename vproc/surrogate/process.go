@@ -53,6 +53,8 @@ type Hooks struct {
 	// Signal reports whether Next is to return a signal, given its siginfo_t. It must not block. If the tracer dies
 	// before take has set the Signo of its argument, the next tracer gets the signal again. Calling take is optional.
 	Signal func(info []byte, take func(*unix.Siginfo)) bool
+	// ForwardStop makes Next return SIGSTOP if the surrogate is already stopped. The signal was meant for its process.
+	ForwardStop bool
 }
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow.

@@ -3,6 +3,7 @@ package surrogate
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"sync"
 	"time"
@@ -51,7 +52,11 @@ func attach(p *Process) (t *tracee, err error) {
 		_, _ = unix.PtraceDetach(p.PID), unix.Close(t.pidfd)
 		return nil, err
 	}
-	t.takeHandledSignal()
+	if t.takeHandledSignal(); t.stopped && p.hooks.ForwardStop {
+		info := make([]byte, sys.SiginfoSize)
+		binary.NativeEndian.PutUint32(info, uint32(unix.SIGSTOP))
+		t.caught(info)
+	}
 	return t, nil
 }
 
