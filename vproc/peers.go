@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -87,4 +88,12 @@ func (r reachable) Nodes() []id.Node {
 		return []id.Node{r.cluster.Self()}
 	}
 	return r.peers.Nodes()
+}
+
+// others returns the nodes that Nodes omits.
+func (r reachable) others() []id.Node {
+	if r.cluster.Serving().Load().OK {
+		return nil
+	}
+	return slices.DeleteFunc(r.peers.Nodes(), func(n id.Node) bool { return n == r.cluster.Self() })
 }

@@ -146,6 +146,7 @@ func Open(c Config) (s *Space, err error) {
 	}
 	proctab.Register(t, s.procs)
 	s.list = proctab.NewLocal(s.procs, reachable{peers{c.Cluster}})
+	s.list.Unreachable = reachable{peers{c.Cluster}}.others
 	s.list.Register(c.API)
 	s.openLeveller(c.API)
 	s.openLauncher(c.API)

@@ -10,8 +10,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestFencedView: a shell on an isolated node sees local processes, but not those whose state is unknown. After the
-// node rejoins, it sees all.
+// TestFencedView: a shell on an isolated node sees local processes, but not those whose state is unknown, and ssi ps
+// says so. After the node rejoins, it sees all.
 func TestFencedView(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
@@ -21,7 +21,8 @@ func TestFencedView(t *testing.T) {
 	go func() {
 		defer close(shell) // also when login ends the test
 		shell <- c.RunLogin(3, "", "sh", "-c", `
-			look() { echo $1: $(ps -o comm= -p $$) $($2 ps -o comm= -p $0) $(pgrep -xf 'sleep 7203' | wc -l) $(ssi ps -C sleep -o pid= 2>&1 | wc -w); }
+			look() { echo $1: $(ps -o comm= -p $$) $($2 ps -o comm= -p $0) $(pgrep -xf 'sleep 7203' | wc -l) \
+				$(ssi ps -C sleep -o pid= 2>/run/warnings | wc -w) $(grep -c 'cannot be reached' /run/warnings); }
 			await() { until test -e $1; do sleep 0.02; done; }
 			until ps -p $0 >/dev/null; do :; done; look before
 			touch /run/looked; await /run/fenced; look fenced "timeout --foreground -s KILL 1"
@@ -37,7 +38,7 @@ func TestFencedView(t *testing.T) {
 	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
 	c.WaitStatus(3, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
 	c.Must(3, "touch", "/run/healed")
-	if got, want := <-shell, "before: sh sleep 1 1\nfenced: sh 0 0\nhealed: sh sleep 1 1\n"; got.Stdout != want {
+	if got, want := <-shell, "before: sh sleep 1 1 0\nfenced: sh 0 0 2\nhealed: sh sleep 1 1 0\n"; got.Stdout != want {
 		t.Errorf("the shell saw %+v, want %q", got, want)
 	}
 }

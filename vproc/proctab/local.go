@@ -37,6 +37,8 @@ type Cluster interface {
 type Local struct {
 	// Search, if set, is the node of a process that has outlived its home; 0 for all others.
 	Search func(context.Context, id.PID) id.Node
+	// Unreachable, if set, returns the nodes that are UP, but missing from Cluster.Nodes because of an outage.
+	Unreachable func() []id.Node
 
 	node    *Node
 	cluster Cluster
@@ -86,10 +88,25 @@ func (l *Local) choose(op string, n id.Node) ([]id.Node, error) {
 	if !n.Valid() {
 		return nil, errno.New(errno.Invalid, op, 0, "%d is not a node number (1 to %d)", n, id.MaxNode)
 	}
+	if !slices.Contains(nodes, n) && slices.Contains(l.unreachable(), n) {
+		return nil, errno.New(errno.Unavailable, op, 0, "%s", outageReason(n))
+	}
 	if !slices.Contains(nodes, n) {
 		return nil, errno.New(errno.Unavailable, op, 0, "node %d is not UP; see `cluster`", n)
 	}
 	return []id.Node{n}, nil
+}
+
+func (l *Local) unreachable() []id.Node {
+	if l.Unreachable == nil {
+		return nil
+	}
+	return l.Unreachable()
+}
+
+// outageReason is the message for an unreachable node.
+func outageReason(n id.Node) string {
+	return fmt.Sprintf("node %d: cannot be reached while this node has no contact with the cluster", n)
 }
 
 // each calls f for all nodes at once, each with its own deadline, and waits.

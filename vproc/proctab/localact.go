@@ -101,6 +101,11 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 		}
 	}
 	merge, giveUp := newMerger(results), time.Now().Add(timeout)
+	for i, t := range named {
+		if silent := l.unreachable(); t.report && (-t.PID).Home() != 0 && len(silent) > 0 {
+			merge.failed(i, outageReason(silent[0]))
+		}
+	}
 	for len(steps) > 0 {
 		nodes := slices.Sorted(maps.Keys(steps))
 		outs, errs := l.actAll(ctx, nodes, steps, timeout, d)

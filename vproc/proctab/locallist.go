@@ -29,6 +29,11 @@ func (l *Local) list(ctx context.Context, c *api.Call, req api.ListProcesses) er
 	explicit := req.Node != 0 || req.Local // else everything is at its home, or where that says
 	if !explicit {
 		nodes = homes(nodes, req.PIDs)
+		for _, n := range homes(l.unreachable(), req.PIDs) {
+			if err := c.Send(api.ProcessBatch{Node: n, Error: outageReason(n)}); err != nil {
+				return err
+			}
+		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
