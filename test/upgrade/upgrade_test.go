@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -127,13 +128,13 @@ while s.recv(1): s.send(b'x')"`)
 	return pauses
 }
 
-// expectStableMembership fails the test if a node has ever left the cluster, or if the leader has changed.
-func expectStableMembership(c *harness.Cluster) {
+// expectStableMembership fails the test if the leader has changed, or if the nodes that have ever left the cluster
+// differ from crashed.
+func expectStableMembership(c *harness.Cluster, crashed ...id.Node) {
 	c.T.Helper()
-	for _, tr := range c.History(1) {
-		if tr.To == api.KCleanup {
-			c.T.Errorf("a node has left: %+v", tr)
-		}
+	left := slices.DeleteFunc(c.History(1), func(tr api.Transition) bool { return tr.To != api.KCleanup })
+	if !slices.EqualFunc(left, crashed, func(tr api.Transition, n id.Node) bool { return tr.Node == n }) {
+		c.T.Errorf("nodes have left: %+v; want only %v", left, crashed)
 	}
 	c.WaitStatus(2, "init on node 1", func(s *api.ClusterStatus) bool { return s.InitNode == 1 })
 }
@@ -145,10 +146,18 @@ assert libc.shmat(segment, None, 0) != -1 and libc.shmctl(segment, 0, None) == 0
 print('works', flush=True)
 while not os.path.exists('/run/detach'): time.sleep(0.05)`
 
-// TestRollingUpgrade: a busy cluster upgrades to another binary, and rolls back from faulty ones.
+// TestRollingUpgrade: a busy cluster upgrades to another binary, and rolls back from faulty ones. The new daemons do
+// not act on the node deaths in their log.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3, roomy)
+	crashed := []id.Node{2, 3}
+	for _, n := range crashed {
+		testkit.Must(t, c.Crash(c.Context(), n))
+		c.WaitState(1, n, api.Down)
+		testkit.Must(t, c.StartNode(c.Context(), n))
+		c.WaitSettled(3)
+	}
 	dir := releases(c, badRelease(t)+`
 		bad crashes node 'abort()'; bad hangs node 'pause()'; bad nomount mount 'exit(3)'; bad mute preflight 'exit(0)'
 		bad foreign preflight 'exit(2)'; bad noiod iod 'exit(4)'; cp mute unlisted; bad other none ''`, 1, 2, 3)
@@ -193,7 +202,7 @@ func TestRollingUpgrade(t *testing.T) {
 	c.Script(1, "kill "+pid)
 	rolesRun(c, "A", 2)
 	c.WaitSettled(3)
-	expectStableMembership(c)
+	expectStableMembership(c, crashed...)
 	for _, role := range []string{"node", "cfs", "mount", "rexecd"} { // the new PID 1 has inherited all state
 		c.KillDaemon(3, role)
 	}
