@@ -279,7 +279,11 @@ func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
 	}
-	c.runner.procs.recordOrphan(c.p)
+	session := c.p.session
+	if c.homeShutdown { // the caller may still reconnect, which must not end the process; see endAbandoned
+		session = ""
+	}
+	c.runner.procs.recordOrphan(c.p, session)
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}

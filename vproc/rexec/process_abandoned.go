@@ -21,13 +21,13 @@ func sessionDigest(token [protocol.TokenSize]byte) string {
 // The record of a command is its sessionDigest. The records of other processes start with one of these.
 const (
 	intermediateRecord = "intermediate-" // followed by the sessionDigest of intermediate.command, if any
-	orphanRecord       = "orphan-"       // followed by the sessionDigest; see command.orphaned
+	orphanRecord       = "orphan-"       // followed by the sessionDigest, if any; see command.orphaned
 )
 
 // recordOrphan makes the next rexecd keep a process that has lost its home node.
-func (pt *processTable) recordOrphan(p *process) {
+func (pt *processTable) recordOrphan(p *process, session string) {
 	_ = sys.Control(p.pidfd, func(fd int) error { // without a record, it is not hung up either
-		return pt.records.Put(p.pid, fd, orphanRecord+p.session)
+		return pt.records.Put(p.pid, fd, orphanRecord+session)
 	})
 }
 
