@@ -18,7 +18,7 @@ import (
 
 const psLong = `ps lists the processes of all nodes, in the formats of Linux ps (procps),
 with NODE as the first column. Without a selection it lists what runs on the
-terminal of the caller, on this node, under the caller's user.
+terminal of the caller, on this node, under the caller's user, and omits NODE.
 
 Options are written the UNIX way (-ef), the BSD way (aux) or the GNU way
 (--sort=-rss), and may be mixed as with procps.
