@@ -16,13 +16,22 @@ import (
 
 // startDamaged starts a cluster whose file "data" is damaged until release is called. Node 3 is dead.
 func startDamaged(t *testing.T) (_ *Cluster, release func()) {
+	var idle *os.File
+	c := startDamagedWith(t, func(dir string) {
+		idle = openFile(t, dir+"/data", os.O_RDWR)
+		testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_SH))
+	})
+	return c, func() { testkit.Must(t, errors.Join(unix.Flock(int(idle.Fd()), unix.LOCK_UN), idle.Close())) }
+}
+
+// startDamagedWith is like startDamaged. Before the damage, it calls hold with the directory of node 2.
+func startDamagedWith(t *testing.T, hold func(dir string)) *Cluster {
 	c := Start(t, Options{Nodes: 3, FS: "ext4", Checkpoints: time.Hour})
 	testkit.WriteFile(t, c.Dir(1)+"/data", make([]byte, page), 0o644)
-	idle := openFile(t, c.Dir(2)+"/data", os.O_RDWR)
-	testkit.Must(t, unix.Flock(int(idle.Fd()), unix.LOCK_SH))
+	hold(c.Dir(2))
 	copy(mapFile(t, openFile(t, c.Dir(3)+"/data", os.O_RDWR), page, readWrite), "new")
 	c.Do(PowerCut(3), Kill(Server), Run(Server), Evict(3))
-	return c, func() { testkit.Must(t, errors.Join(unix.Flock(int(idle.Fd()), unix.LOCK_UN), idle.Close())) }
+	return c
 }
 
 // After a refused open, the node that keeps the file damaged reports it.

@@ -13,6 +13,7 @@ func (c *Client) handleBroadcast(event rpc.Request, attr rpc.Attr) {
 	if n := c.handles[event.File]; event.Op == rpc.RevokeOpens && n != nil && !c.revokeOpens(n) {
 		ack.Length = 1
 		n.traits |= rpc.Damaged // for Warning
+		c.noteWithheld(n)
 	}
 	c.goLocked(func() {
 		switch n := c.handles[event.File]; {

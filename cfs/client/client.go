@@ -114,6 +114,8 @@ type Client struct {
 	cached  map[*inode]bool
 	blocks  int // number of blocks of the inodes in cached
 
+	withheld map[*inode]bool // see noteWithheld
+
 	syncState
 	slowRevokes int // revocations that wait for requests or for the kernel
 

@@ -54,6 +54,9 @@ func (q *request) lock(n *inode) unix.Errno {
 		}
 		return e
 	}
+	if q.withholdsNeighbor(n, l) {
+		return unix.EIO
+	}
 	defer q.addOwner(o, l)()
 	if q.Op == fuse.Setlk && q.reserved(n, l) {
 		return q.duplicateLock(n, l, l.PID)

@@ -27,12 +27,16 @@ func (q *request) interruptUpdates() {
 	pid := uint32(q.callerProcess())
 	for _, o := range q.opens {
 		n := o.inode
-		elsewhere := n.parent != nil && failed.parent != nil && n.parent != failed.parent
-		if n != failed && !elsewhere && n.buffersChanges() &&
+		if n != failed && mayShareDirectory(n, failed) && n.buffersChanges() &&
 			q.hasWriteLock(n, func(l lock.Lock) bool { return l.PID == pid }) {
 			q.setInterrupted(n, true)
 		}
 	}
+}
+
+// mayShareDirectory reports whether two files have the same directory, or that of one is unknown.
+func mayShareDirectory(a, b *inode) bool {
+	return a.parent == nil || b.parent == nil || a.parent == b.parent
 }
 
 // hasWriteLock reports whether this node has a matching record lock for writing on a file.
