@@ -36,7 +36,7 @@ type faultRecorder struct {
 	polls   map[id.Node]time.Time // when each supervisor last reported
 	shm     string                // the current object in /dev/shm; "" after an operation on it has failed
 	lastShm string                // the object that workers use
-	errors  []string              // since takeErrors
+	errors  []workerError         // since takeErrors
 	audit   bool                  // the last fault is over
 
 	services map[string]*serviceHistory
@@ -46,6 +46,12 @@ type faultRecorder struct {
 type nodeWorker struct {
 	node id.Node
 	name string
+}
+
+// A workerError is an error or the death of a worker.
+type workerError struct {
+	nodeWorker
+	text string
 }
 
 type workerState struct {
@@ -78,6 +84,8 @@ func newFaultRecorder(t *testing.T, workloads []string, trace io.Writer) *faultR
 		case servicesWorkload:
 		case "migrate":
 			r.workers = append(r.workers, name+"/move")
+		case "private-onnode":
+			r.workers = append(r.workers, name+"/echo")
 		case "onnode":
 			r.workers = append(r.workers, name+"/start", name+"/echo")
 		default:
@@ -171,7 +179,7 @@ func (r *faultRecorder) record(s *workerSession, e faultEvent) error {
 		return errors.New(e.Text)
 	case "error", "refused": // a refused migration leaves its process unharmed
 		if e.Kind == "error" {
-			r.errors = append(r.errors, fmt.Sprintf("%s on node %d: %s", e.Worker, s.node, e.Text))
+			r.errors = append(r.errors, workerError{nodeWorker{s.node, e.Worker}, e.Text})
 		}
 		state.errors++
 		state.lastError = e.Text
@@ -192,7 +200,7 @@ func (r *faultRecorder) record(s *workerSession, e faultEvent) error {
 }
 
 // takeErrors returns the errors and deaths of workers since the last call.
-func (r *faultRecorder) takeErrors() (list []string) {
+func (r *faultRecorder) takeErrors() (list []workerError) {
 	r.with(func() { list, r.errors = r.errors, nil })
 	return list
 }

@@ -23,9 +23,11 @@ import (
 )
 
 const (
-	faultNodes      = 3
-	faultWorkloads  = "sqlite-wal,sqlite-rollback,lmdb,append,rename,counter,root-counter,shm,migrate,onnode"
-	faultSupervisor = "/usr/bin/python3 -B /srv/faults/supervisor.py"
+	faultNodes     = 3
+	faultWorkloads = "sqlite-wal,sqlite-rollback,lmdb,append,rename,counter,root-counter,shm,migrate,onnode"
+	// privateWorkloads depend only on their own node and the root's server.
+	privateWorkloads = "private-counter,private-onnode"
+	faultSupervisor  = "/usr/bin/python3 -B /srv/faults/supervisor.py"
 )
 
 // A faultRun is the cluster of TestFaults. Node 1 serves the root; nodes 2 and 3 take /srv/d over from each other.
@@ -55,7 +57,7 @@ func TestFaults(t *testing.T) {
 	testkit.Must(t, err)
 	pattern, err := regexp.Compile(os.Getenv("SSI_TEST_FAULT_KINDS"))
 	testkit.Must(t, err)
-	c := startFaultRun(t, faultWorkloads+","+servicesWorkload)
+	c := startFaultRun(t, faultWorkloads+","+privateWorkloads+","+servicesWorkload)
 	schedule := faultSchedule{random: rand.New(rand.NewPCG(c.seed, 0)), kinds: c.faultKinds(pattern)}
 	if len(schedule.kinds) == 0 {
 		t.Fatalf("no fault matches %q", pattern)

@@ -229,6 +229,34 @@ class RootCounter(Counter):
     lock_path, set_lock = "/srv/counter.lock", fcntl.lockf
 
 
+class PrivateCounter(Locked):
+    """A counter in a mapped file on the root. Each node has its own, so it depends only on the root's server."""
+
+    @classmethod
+    def setup(cls, name: str) -> None:
+        for node in NODES:
+            store(f"/srv/{name}-{node}", bytes(8))
+
+    def open(self) -> None:
+        self.name += f"-{NODE}"
+        self.file = open("/srv/" + self.name, "r+b")
+        self.mapping = mmap.mmap(self.file.fileno(), 8)
+        self.words = memoryview(self.mapping).cast("Q")
+
+    def lock(self) -> None:
+        fcntl.lockf(self.file, fcntl.LOCK_EX)
+
+    def unlock(self) -> None:
+        fcntl.lockf(self.file, fcntl.LOCK_UN)
+
+    def load(self) -> tuple[int, int]:
+        return divmod(self.words[0], 1 << 32)
+
+    def commit(self, op: int, count: int, last: int) -> None:
+        self.words[0] = op << 32 | count
+        self.mapping.flush()
+
+
 class SharedMemory(Locked):
     """A counter in a mapping of /dev/shm. When a fault destroys the object, the test names a new one."""
 
@@ -387,11 +415,11 @@ class Onnode(Workload):
     """cat runs on another node: start runs it once for each block, and echo keeps it running."""
 
     pause, cat = 2, None
+    targets = [n for n in NODES if n != NODE]
 
     def spawn(self):
-        node = random.choice([n for n in NODES if n != NODE])
         pipe = subprocess.PIPE
-        return subprocess.Popen(["onnode", str(node), "cat"], stdin=pipe, stdout=pipe, stderr=pipe)
+        return subprocess.Popen(["onnode", str(random.choice(self.targets)), "cat"], stdin=pipe, stdout=pipe, stderr=pipe)
 
     def start(self):
         self.begin()
@@ -414,6 +442,12 @@ class Onnode(Workload):
         self.report("ack")
 
 
+class PrivateOnnode(Onnode):
+    """cat runs on the root's server."""
+
+    targets = [1]
+
+
 ALL = {
     "sqlite-wal": SQLite,
     "sqlite-rollback": SQLite,
@@ -425,4 +459,6 @@ ALL = {
     "shm": SharedMemory,
     "migrate": Migrate,
     "onnode": Onnode,
+    "private-counter": PrivateCounter,
+    "private-onnode": PrivateOnnode,
 }
