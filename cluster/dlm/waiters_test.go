@@ -1,6 +1,8 @@
 package dlm
 
 import (
+	"os/exec"
+	"syscall"
 	"testing"
 
 	"ssi/internal/testkit"
@@ -32,4 +34,19 @@ func TestWaiterShares(t *testing.T) {
 		}))
 		return nil
 	})
+}
+
+// A lock is charged to the user of the process that requests it.
+func TestUserOf(t *testing.T) {
+	testkit.NeedRoot(t, "starts processes as other users")
+	for _, uid := range []uint32{5001, 5002} {
+		cmd := exec.CommandContext(t.Context(), "sleep", "600")
+		cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid}}
+		testkit.Must(t, cmd.Start())
+		if got := userOf(uint32(cmd.Process.Pid)); got != uid {
+			t.Errorf("a process of user %d is charged to %d", uid, got)
+		}
+		testkit.Must(t, cmd.Process.Kill())
+		_ = cmd.Wait() // it reports the signal
+	}
 }

@@ -86,3 +86,19 @@ os.close(tell), os.read(full, 1)
 for uid in 5002, 0: os.seteuid(uid), lock(1), print(results.get())
 os.close(fd), os.wait()'`, `^ENOLCK\nok\nok\n\{'ok'\}\n$`)
 }
+
+// TestMappingShares: a user who attaches another node's segment until that fails leaves room for another user and for
+// root.
+func TestMappingShares(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2, "sysv.py")
+	segment := c.Script(2, ipcScript(`print(call("shmget", 0, 4096, 0o666))`))
+	c.Must(1, "localview", "sh", "-c", `prlimit --nofile=1024: --pid $(pgrep -P 1 -xf "ssi iod")`) // for 128 mappings
+	c.Expect(nil, ipcScript("segment = "+segment+`
+libc.shmat.restype = ctypes.c_long
+for uid in 5001, 5002, 0:
+    os.setresuid(0, 0, 0), os.setresuid(uid, uid, 0)
+    count = 0
+    while isinstance(result := call("shmat", segment, None, 0), int): count += 1
+    print(count >= 8, result)`), `^(True ENOMEM\n){3}$`)
+}
