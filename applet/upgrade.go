@@ -35,7 +35,8 @@ then restarts its daemons from the new binary and, if they work, upgrades PID 1.
 If they fail, the node rolls back and the upgrade stops. Run the command again to
 resume.
 
-The rexecd and iod daemons are replaced once no process depends on them.`,
+A busy rexecd or iod is replaced last. If that could disturb a process, it is
+postponed; ssi doctor --cluster lists such daemons.`,
 		Example: `  ssi upgrade ssi_1.3_amd64.deb
   ssi upgrade --node 3 --key ssi.pub https://example.org/ssi-1.3-linux-amd64.tar.gz`,
 		Args: Args(1, 1),
