@@ -33,8 +33,11 @@ func (pt *processTable) sweepOnce() bool {
 	pt.mu.Unlock()
 	for _, e := range ended {
 		p := e.Process
-		pt.log.Warn("the exit report of a command is lost", "op", "rexec", "pid", p.pid, "has_status", e.HasStatus)
-		if !e.HasStatus {
+		if e.HasStatus {
+			pt.log.Info("a command has ended without an exit report; using the status in its pidfd", "op", "rexec",
+				"pid", p.pid)
+		} else {
+			pt.log.Warn("the exit report of a command is lost", "op", "rexec", "pid", p.pid)
 			p.statusLost, e.Status = true, unix.WaitStatus(unix.SIGKILL)
 		}
 		pt.ended(p, proc.Exit{PID: p.pid, Status: e.Status})
