@@ -1,11 +1,9 @@
 package upgrade_test
 
 import (
-	"strings"
 	"testing"
 
 	"ssi/internal/id"
-	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -20,15 +18,9 @@ func TestUpgradeBusyIOD(t *testing.T) {
 	flows.AwaitProgress()
 	c.Script(1, "for n in 2 3; do ssi upgrade --node $n "+dir+"/B; done")
 	rolesRun(c, "B", 2, 3)
-	for i := range harness.Rounds(4, 60) { // the last step of an upgrade, which is quicker to repeat
+	for i := range harness.Rounds(4, 60) {
 		flows.AwaitProgress()
-		n := id.Node(2 + i%2)
-		old := strings.TrimSpace(c.Must(n, "pgrep", "-o", "-P", "1", "-xf", "ssi iod"))
-		c.Must(n, "kill", "-USR2", old)
-		testkit.Eventually(t, "iod has exited", func() bool {
-			_, status := c.Try(n, "kill", "-0", old)
-			return status != 0
-		})
+		retireDaemon(c, id.Node(2+i%2), "iod")
 	}
 	flows.Stop()
 }

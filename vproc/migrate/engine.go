@@ -100,12 +100,12 @@ func (eng *Engine) DeclaredDead() { eng.steering.DeclaredDead() }
 // InUse reports whether any process depends on socket forwarding or post-copy.
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 
-// Resumable reports whether no process is arriving, and the next rexecd would recover all forwarded files.
+// Resumable reports whether no process is arriving and no post-copy is in progress.
 func (eng *Engine) Resumable() bool {
 	eng.c.Lock.Lock()
 	busy := len(eng.pending) > 0
 	eng.c.Lock.Unlock()
-	return !busy && !eng.pages.InUse() && eng.steering.Resumable()
+	return !busy && !eng.pages.InUse()
 }
 
 // Disconnect closes the tunnels and page streams, so that the Serve calls for them return.
