@@ -35,9 +35,9 @@ func (c *Client) withholdsNeighbor(n *inode, l lock.Lock) bool {
 		return false
 	}
 	c.pruneWithheld()
+	sameProcess := func(held lock.Lock) bool { return held.PID == l.PID }
 	for damaged := range c.withheld {
-		if mayShareDirectory(n, damaged) &&
-			slices.ContainsFunc(c.locks.Locks(damaged.handle), func(held lock.Lock) bool { return held.PID == l.PID }) {
+		if mayShareDirectory(n, damaged) && slices.ContainsFunc(c.locks.Locks(damaged.handle), sameProcess) {
 			return true
 		}
 	}
