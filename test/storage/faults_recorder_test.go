@@ -54,6 +54,8 @@ type workerError struct {
 	text string
 }
 
+func (e workerError) String() string { return fmt.Sprintf("%s on node %d: %s", e.name, e.node, e.text) }
+
 type workerState struct {
 	acks, errors int
 	lastAck      int // the ID of the last operation that succeeded

@@ -1,7 +1,6 @@
 package storage_test
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -56,7 +55,7 @@ func (t *faultTally) playRound(c *faultRun, schedule *faultSchedule) {
 	var errors []string
 	for _, e := range c.recorder.takeErrors() {
 		if !lost.excuses(e.nodeWorker) {
-			errors = append(errors, fmt.Sprintf("%s on node %d: %s", e.name, e.node, e.text))
+			errors = append(errors, e.String())
 		}
 	}
 	if len(errors) == 0 {
