@@ -121,6 +121,10 @@ func (d *daemon) dial(ctx context.Context, m Mount) (net.Conn, error) {
 		return nil, errors.New("this node has no contact with the cluster")
 	}
 	if m.Node == plan.Self {
+		// Without a readable lease, the client either has none or does not connect.
+		if l, err := loadLease(); err == nil && plan.mayHaveLost(m.Name(), l.Incarnation) {
+			return nil, errors.New("this node has rejoined, and may no longer be the server")
+		}
 		return d.dialSelf(m)
 	}
 	err := errors.New("address unknown")

@@ -56,6 +56,9 @@ type Plan struct {
 
 	// Narrow lists the nodes whose paths drop large packets.
 	Narrow []id.Node `json:"narrow,omitempty"`
+	// Confirmed is the latest incarnation of this node in which the registry confirmed that it still has all the
+	// reserved disks that it serves. Earlier releases leave it 0.
+	Confirmed id.Incarnation `json:"confirmed,omitempty"`
 }
 
 // Node is one of the cluster.
@@ -116,6 +119,13 @@ func (p Plan) narrow(n id.Node) bool { return slices.Contains(p.Narrow, n) }
 // fences reports whether the client of a file system must not go on. Its own server does not take this node for dead,
 // but another one may take over.
 func (p Plan) fences(m Mount) bool { return p.Fenced && (m.Node != p.Self || m.Shared.Reserved()) }
+
+// mayHaveLost reports whether another node may have taken over a file system from this one, whose lease is that of the
+// given incarnation. The old server would then serve stale data from its cache, because only writes are fenced.
+func (p Plan) mayHaveLost(name string, incarnation id.Incarnation) bool {
+	m, _ := p.Mount(name)
+	return m.Shared.Reserved() && (m.Node != p.Self || p.Confirmed != 0 && p.Confirmed != incarnation)
+}
 
 // Mount finds a file system by its name.
 func (p Plan) Mount(name string) (Mount, bool) {

@@ -7,11 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"text/tabwriter"
 	"time"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/catalog"
 	"ssi/cluster"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
@@ -68,16 +70,30 @@ func (sv *Supervisor) Start(ctx context.Context, m cfsd.Mount) error {
 	return sv.Daemon.Want(ctx, m)
 }
 
-// updateNodes copies the membership into the plan, unless this node's view may be out of date.
+// updateNodes copies the membership into the plan and confirms its disks, unless this node's view may be out of date.
 func (sv *Supervisor) updateNodes(p *cfsd.Plan) {
 	if !sv.Cluster.Serving().Load().OK {
 		return
 	}
+	members := sv.Cluster.Members().Load()
+	// The registry is read after the membership, so it has every takeover that preceded this incarnation.
+	if all, _, err := catalog.ReadMounts(sv.Cluster.Registry().Stale()); err == nil && !servesLostDisk(*p, all) {
+		p.Confirmed = members.Get(p.Self).Incarnation
+	}
 	p.Nodes = nil
-	for _, n := range sv.Cluster.Members().Load().Nodes {
+	for _, n := range members.Nodes {
 		p.Nodes = append(p.Nodes, cfsd.Node{Node: n.Node, Alive: n.State.Alive() && !n.Info.Witness,
 			Addrs: append([]string{n.Info.Addr}, n.Info.Others...), Revoked: sv.Cluster.Revoked(n.Node)})
 	}
+}
+
+// servesLostDisk reports whether a plan has a server for a disk that another node has taken over, even if briefly.
+func servesLostDisk(p cfsd.Plan, registered []api.MountInfo) bool {
+	return slices.ContainsFunc(registered, func(info api.MountInfo) bool {
+		m, _ := p.Mount(info.Source)
+		return m.Node == p.Self && m.Disk != "" && m.Shared.Reserved() &&
+			(info.Node != p.Self || info.Shared.Since != info.Shared.Tenure)
+	})
 }
 
 // Wake tells AwaitUse or Run that the plan has changed.

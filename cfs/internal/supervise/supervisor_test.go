@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"ssi/cfs/cfsd"
 	"ssi/internal/api"
 )
 
@@ -30,5 +31,25 @@ func TestDiagnose(t *testing.T) {
 	}
 	if diagnose(api.CFSStatus{}, errors.New("silent")).Wrong == "" {
 		t.Error("an unresponsive daemon is not reported")
+	}
+}
+
+func TestServesLostDisk(t *testing.T) {
+	first, failed := api.SharedDisk{UUID: "u", Tenure: 1, Since: 1}, api.SharedDisk{UUID: "u", Tenure: 2, Since: 1}
+	for name, test := range map[string]struct {
+		disk       string
+		registered api.MountInfo
+		want       bool
+	}{
+		"unchanged":               {"/disk", api.MountInfo{Source: "d", Node: 2, Shared: first}, false},
+		"taken over":              {"/disk", api.MountInfo{Source: "d", Node: 3, Shared: first}, true},
+		"after a failed takeover": {"/disk", api.MountInfo{Source: "d", Node: 2, Shared: failed}, true},
+		"released":                {"", api.MountInfo{Source: "d", Node: 2, Shared: failed}, false},
+		"another disk":            {"/disk", api.MountInfo{Source: "e", Node: 3, Shared: first}, false},
+	} {
+		p := cfsd.Plan{Self: 2, Mounts: []cfsd.Mount{{Node: 2, Source: "d", Disk: test.disk, Shared: first}}}
+		if got := servesLostDisk(p, []api.MountInfo{test.registered}); got != test.want {
+			t.Errorf("%s: got %v", name, got)
+		}
 	}
 }
