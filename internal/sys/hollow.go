@@ -2,6 +2,7 @@ package sys
 
 import (
 	"encoding/binary"
+	"math"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -31,6 +32,7 @@ const (
 	MaxOrders = (ArenaData - ArenaOrders) / orderSize
 
 	targetAt, seqAt, doneAt, countAt = 0, 8, 12, 16
+	releasedAt                       = 24
 	orderSize                        = 80
 	resultAt                         = 64
 )
@@ -81,10 +83,27 @@ func (a Arena) Give(target int, orders []Order) uint32 {
 		binary.NativeEndian.PutUint64(at[72:], uint64(-int64(o.After)))
 	}
 	binary.NativeEndian.PutUint64(a[countAt:], uint64(len(orders)))
+	atomic.StoreUint32(a.word(releasedAt), 0)
 	n := atomic.AddUint32(a.word(seqAt), 1)
 	atomic.StoreUint64(to, uint64(target))
 	return n
 }
+
+// AwaitRelease returns an order that waits until Release is called for its set of orders; futex(2).
+func AwaitRelease() Order {
+	const wait = 0 // FUTEX_WAIT
+	return Order{Nr: unix.SYS_FUTEX, Args: [6]uint64{ArenaAddr + releasedAt, wait, 0}}
+}
+
+// Release lets the target of the last call of Give pass AwaitRelease.
+func (a Arena) Release() {
+	const wake = 1 // FUTEX_WAKE
+	atomic.StoreUint32(a.word(releasedAt), 1)
+	_, _, _ = unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(a.word(releasedAt))), wake, math.MaxInt32, 0, 0, 0)
+}
+
+// Released reports whether Release was called after the last call of Give.
+func (a Arena) Released() bool { return atomic.LoadUint32(a.word(releasedAt)) != 0 }
 
 // Last returns the target and the number of the last call of Give.
 func (a Arena) Last() (target int, number uint32) {

@@ -67,7 +67,10 @@ func (m *Maker) Started(pid int32) bool {
 	if target, number := m.arena.Last(); target != int(pid) || m.arena.Await(number, 0) == nil {
 		return false // the orders that execute a program never complete
 	}
-	_ = unix.Kill(int(pid), unix.SIGCHLD) // SIGUSR1 may not have been sent, but could now kill the program
+	if !m.arena.Released() { // until then the placeholder discards SIGUSR1, which may not have been sent
+		_ = unix.Kill(int(pid), unix.SIGUSR1)
+	}
+	m.arena.Release()
 	poll.Until(context.Background(), orderTime, func() bool { return !isStandIn(int(pid)) })
 	return true
 }

@@ -44,6 +44,10 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 		return nil, err
 	}
 	sh := m.sheet()
+	// A placeholder that wakes for another reason finds these orders before it takes SIGUSR1, which would then kill the
+	// program. It therefore waits until the signal has been sent, and discards it.
+	sh.add(sys.AwaitRelease())
+	sh.order(0, unix.SYS_RT_SIGTIMEDWAIT, sh.put(uint64Bytes(1<<(unix.SIGUSR1-1))), 0, sh.put(make([]byte, 16)), 8)
 	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
 	exec := sh.order(0, unix.SYS_EXECVEAT, programFD, sh.text(""), sh.texts(s.Argv), sh.texts(s.Env),
 		unix.AT_EMPTY_PATH)
@@ -63,9 +67,8 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 		_ = pidfd.Close()
 		return nil, err
 	}
-	_ = r.SetReadDeadline(time.Now().Add(orderTime))
-	_, err = io.ReadFull(r, make([]byte, 1))
-	switch {
+	m.arena.Release()
+	switch err = readStatus(r); {
 	case errors.Is(err, io.EOF):
 		return pidfd, nil
 	case err == nil:
@@ -75,6 +78,18 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 	}
 	_ = pidfd.Close()
 	return nil, err
+}
+
+// readStatus reads one byte from the status pipe. It tries twice, because a deadline that passes while this daemon is
+// stopped fails the read even if the result is there.
+func readStatus(r *os.File) (err error) {
+	for range 2 {
+		_ = r.SetReadDeadline(time.Now().Add(orderTime / 2))
+		if _, err = io.ReadFull(r, make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+	}
+	return err
 }
 
 // semop has a stand-in call semop(2).
