@@ -44,8 +44,8 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 		return nil, err
 	}
 	sh := m.sheet()
-	// A placeholder that wakes for another reason finds these orders before it takes SIGUSR1, which would then kill the
-	// program. It therefore waits until the signal has been sent, and discards it.
+	// A placeholder that wakes for another reason finds these orders before it takes SIGUSR1, which would then kill
+	// the program. It therefore waits until the signal has been sent, and discards it.
 	sh.add(sys.AwaitRelease())
 	sh.order(0, unix.SYS_RT_SIGTIMEDWAIT, sh.put(uint64Bytes(1<<(unix.SIGUSR1-1))), 0, sh.put(make([]byte, 16)), 8)
 	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
