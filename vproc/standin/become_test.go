@@ -52,7 +52,7 @@ func TestWakeSignalMissesProgram(t *testing.T) {
 	defer pidfd.Close()
 	for {
 		if e := testkit.Receive(t, "the end of the program", k.exits); e.PID == pid {
-			if status := unix.WaitStatus(e.Status); status.Signaled() || status.ExitStatus() > 0 {
+			if status := e.Status; status.Signaled() || status.ExitStatus() > 0 {
 				t.Fatalf("the program ended with status %#x", status)
 			} else if status.Exited() {
 				return
