@@ -70,7 +70,7 @@ warning on stderr says that the output may be stale.`,
 	exclusive(cmd, "verbose", "keys", "json")
 	cmd.AddCommand(
 		newInit(env), newToken(env), newJoin(env), newWitness(env), newRejoin(env),
-		newRevoke(env), newForce(env), newHistory(env), newEvents(env))
+		newRevoke(env), newRotateCA(env), newForce(env), newHistory(env), newEvents(env))
 	return Manual(cmd, ExitPlain, "clusternode_getstate(1)", "clreg(1)", "loads(1)", "ssi-lab(1)")
 }
 

@@ -75,7 +75,7 @@ root.`,
 	}
 	cmd.Flags().StringVar(&cause, "cause", "", "reason to record in the cluster history")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
-	return Manual(cmd, ExitPlain, "cluster-token(1)", "clusternode_setstate(1)")
+	return Manual(cmd, ExitPlain, "cluster-token(1)", "cluster-rotate-ca(1)", "clusternode_setstate(1)")
 }
 
 func newForce(env *Env) *cobra.Command {

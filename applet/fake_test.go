@@ -65,6 +65,10 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	handle(d, api.MethodClusterRevoke, func(p api.RevokeParams) (any, error) {
 		return api.RevokeReply{Node: p.Node}, d.note(api.MethodClusterRevoke, p)
 	})
+	handle(d, api.MethodClusterRotateCA, func(p struct{}) (any, error) {
+		return api.RotateCAReply{Renewed: []id.Node{1, 3}, Down: []id.Node{3}, Excluded: []id.Node{4}}, d.note(api.MethodClusterRotateCA, p)
+	})
+	handle(d, api.MethodUpgradeStatus, func(api.UpgradeParams) (any, error) { return api.UpgradeStatus{Version: "1.2"}, nil })
 	handle(d, api.MethodClusterForce, func(p api.ForceParams) (any, error) {
 		return api.ForceReply{Recovery: 1, Lost: []id.Node{2, 3}}, d.note(api.MethodClusterForce, p)
 	})

@@ -32,7 +32,7 @@ type joinService struct{ c *Cluster }
 
 // Ready is why nobody can be admitted now.
 func (j *joinService) Ready(ctx context.Context) error {
-	view, err := j.c.Registry().View(ctx)
+	view, err := j.c.renewedView(ctx) // the handshake must present the CA that new tokens pin
 	if err != nil {
 		return err
 	}
@@ -63,15 +63,19 @@ func (j *joinService) server(issuer pki.Issuer) *pki.JoinServer {
 
 // caKey is the key of the cluster's CA.
 func (c *Cluster) caKey(ctx context.Context) (*pki.CAKey, error) {
-	view, err := c.Registry().View(ctx)
+	view, err := c.renewedView(ctx)
 	if err != nil {
 		return nil, err
 	}
+	return c.caKeyIn(view)
+}
+
+func (c *Cluster) caKeyIn(view registry.View) (*pki.CAKey, error) {
 	e, err := view.Get(keyCAKey)
 	if err != nil {
 		return nil, fmt.Errorf("the key of the cluster's CA: %w", err)
 	}
-	return pki.NewCAKey(c.material.CA, e.Value)
+	return pki.NewCAKey(c.credentials.Material().CA, e.Value)
 }
 
 // Lookup finds the record of a token.
@@ -89,6 +93,10 @@ func (j *joinService) token(ctx context.Context, hash pki.TokenHash) (mod uint64
 	if err != nil {
 		return 0, rec, err
 	}
+	if e.Mod < modOf(view, keyRotation) {
+		return 0, rec, errno.New(errno.Permission, "join", 0,
+			"the token was made before the CA was rotated; make a new one: ssi cluster token")
+	}
 	if err := json.Unmarshal(e.Value, &rec); err != nil {
 		return 0, rec, fmt.Errorf("record of token %s: %w", hash.String()[:12], err)
 	}
@@ -98,6 +106,7 @@ func (j *joinService) token(ctx context.Context, hash pki.TokenHash) (mod uint64
 // Use consumes a token and gives out a number, in one transaction.
 func (j *joinService) Use(ctx context.Context, hash pki.TokenHash, req pki.JoinRequest) (pki.Grant, error) {
 	for range maxTries {
+		rotation := modOf(j.c.hub.View(), keyRotation) // a later one invalidates the token
 		mod, rec, err := j.token(ctx, hash)
 		if err != nil {
 			return pki.Grant{}, err
@@ -114,7 +123,8 @@ func (j *joinService) Use(ctx context.Context, hash pki.TokenHash, req pki.JoinR
 			return pki.Grant{}, err
 		}
 		rec.UsedAt, rec.UsedBy, rec.Given = now, req.PublicKey, n
-		checks := []*registry.Compare{registry.Check(keyToken(hash), mod), registry.Check(keyNumber(n), numberMod)}
+		checks := []*registry.Compare{registry.Check(keyToken(hash), mod), registry.Check(keyNumber(n), numberMod),
+			registry.Check(keyRotation, rotation)}
 		ops := []*registry.Op{
 			registry.PutOp(keyToken(hash), mustJSON(rec), 0),
 			registry.PutOp(keyNumber(n), mustJSON(number{Hostname: req.Hostname, Role: rec.Role, Given: now}), 0),
@@ -147,12 +157,7 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 		return 0, 0, err
 	}
 	members := j.c.members.Load()
-	revision := func(n id.Node) uint64 {
-		if e, err := view.Get(keyNumber(n)); err == nil {
-			return e.Mod
-		}
-		return 0
-	}
+	revision := func(n id.Node) uint64 { return modOf(view, keyNumber(n)) }
 	want := rec.Node
 	if want == 0 {
 		want = wanted
@@ -184,9 +189,7 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 // the name is given.
 func (j *joinService) checkName(n id.Node, name string) (mod uint64, err error) {
 	view := j.c.hub.View() // chooseNumber made it a new one
-	if e, err := view.Get(keyNamed); err == nil {
-		mod = e.Mod
-	}
+	mod = modOf(view, keyNamed)
 	members := j.c.members.Load()
 	owner := members.Named(name).Node
 	if owner == 0 && j.c.cfg.Reserved != nil {
@@ -223,7 +226,10 @@ func (c *Cluster) NewToken(ctx context.Context, n id.Node, role pki.Role, ttl ti
 	if n != 0 && c.members.Load().Get(n).State.Alive() {
 		return pki.Token{}, nil, errno.New(errno.Exists, "token", 0, "node number %d is taken by a node that is up", n)
 	}
-	t, err := pki.NewToken(c.material.CA, n, role, time.Now().Add(ttl))
+	if _, err := c.renewedView(ctx); err != nil {
+		return pki.Token{}, nil, err
+	}
+	t, err := pki.NewToken(c.credentials.Material().CA, n, role, time.Now().Add(ttl))
 	if err != nil {
 		return pki.Token{}, nil, err
 	}

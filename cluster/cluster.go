@@ -75,15 +75,18 @@ type Config struct {
 
 // Cluster is this node's membership.
 type Cluster struct {
-	cfg      Config
-	log      *slog.Logger
-	ident    Identity
-	identIn  fs.FileInfo // the file that ident was read from
-	self     id.Node
-	material pki.Material
-	timing   core.Timing
-	inc      id.Incarnation
-	resumed  bool // the machine has run on since an earlier process of this node
+	cfg     Config
+	log     *slog.Logger
+	ident   Identity
+	identIn fs.FileInfo // the file that ident was read from
+	self    id.Node
+	timing  core.Timing
+	inc     id.Incarnation
+	resumed bool // the machine has run on since an earlier process of this node
+
+	credentials *pki.Credentials
+	renewing    sync.Mutex // serializes switches to a new CA
+	rotation    *Published[uint64]
 
 	transport *ics.Transport
 	hub       *registry.Hub
@@ -182,7 +185,7 @@ func New(cfg Config) (*Cluster, error) {
 	cfg.Info.Witness = ident.Witness
 	cfg.Info.Capable = cfg.Info.Capable && !ident.Witness // a machine's configuration need not know that it only votes
 	c := &Cluster{
-		cfg: cfg, log: cfg.Log, ident: ident, identIn: identIn, self: ident.Node, material: m, timing: timing,
+		cfg: cfg, log: cfg.Log, ident: ident, identIn: identIn, self: ident.Node, timing: timing,
 		inc: inc, resumed: resumed, store: registry.NewStore(),
 		members:   newPublished(&member.View{}),
 		gone:      newDepartures(),
@@ -191,6 +194,7 @@ func New(cfg Config) (*Cluster, error) {
 		serving:   newPublished(Serving{Cause: "starting"}),
 		lease:     newPublished(time.Duration(0)),
 		revision:  newPublished(uint64(0)),
+		rotation:  newPublished(uint64(0)),
 		revoked:   newPublished(uint64(0)),
 		inbox:     make(chan inbound, maxInbox),
 		lost:      make(chan lostPeer, id.MaxNode),
@@ -200,6 +204,7 @@ func New(cfg Config) (*Cluster, error) {
 		snapshots: make(chan struct{}, 1),
 		hooking:   make(chan struct{}, 1),
 	}
+	c.credentials = pki.NewCredentials(m, c.isRevoked)
 	c.hub = registry.NewHub(c.store.View())
 	c.tenures = []*tenure{
 		// The leader cleans up after the dead even if it is not a living member
@@ -216,7 +221,7 @@ func New(cfg Config) (*Cluster, error) {
 	}
 	c.transport, err = ics.New(ics.Config{
 		Self: c.self, Incarnation: inc, Log: cfg.Log, Started: c.starting.Done(),
-		Credentials: pki.NewCredentials(m, c.isRevoked),
+		Credentials: c.credentials,
 		Control:     []string{probeService},
 		Unreachable: c.unreachable,
 		// Connections come back well within an election when a network heals.
@@ -308,6 +313,7 @@ func (c *Cluster) Run(ctx context.Context, l net.Listener) error {
 	wg.Go(func() { c.goUp(ctx) })
 	wg.Go(func() { c.cleanUpHere(ctx) })
 	wg.Go(func() { c.found(ctx) })
+	wg.Go(func() { c.followRotations(ctx) })
 	wg.Go(func() { c.inquire(ctx) })
 	wg.Go(func() { c.watchRoom(ctx) })
 	wg.Go(func() { c.savePeers(ctx, c.addrs) })

@@ -11,14 +11,16 @@ import (
 // Keys of the registry that the cluster itself uses. Only the daemons write
 // below /sys, and what lies below secretPrefix is shown to nobody.
 const (
-	keyCAKey      = "/sys/secret/ca-key"
-	secretPrefix  = "/sys/secret"
-	keyTokens     = "/sys/token"
-	keyNumbers    = "/sys/number"
-	keyNamed      = "/sys/named" // written whenever an operator chose the name of a joiner
-	keyRevoked    = "/sys/revoked"
-	keyShutdown   = "/sys/shutdown"
-	keyNodeupDone = "/sys/hooks/nodeup"
+	keyCAKey        = "/sys/secret/ca-key"
+	secretPrefix    = "/sys/secret"
+	keyRotation     = "/sys/ca" // a pki.Rotation, once the first CA has been replaced
+	keyCertificates = "/sys/certificate"
+	keyTokens       = "/sys/token"
+	keyNumbers      = "/sys/number"
+	keyNamed        = "/sys/named" // written whenever an operator chose the name of a joiner
+	keyRevoked      = "/sys/revoked"
+	keyShutdown     = "/sys/shutdown"
+	keyNodeupDone   = "/sys/hooks/nodeup"
 
 	// LinksPrefix begins the keys in which each node tells what became of its links.
 	LinksPrefix = "/sys/links/"
@@ -26,6 +28,7 @@ const (
 
 func keyToken(h pki.TokenHash) string { return keyTokens + "/" + h.String() }
 func keyNumber(n id.Node) string      { return fmt.Sprintf("%s/%d", keyNumbers, n) }
+func keyCertificate(n id.Node) string { return fmt.Sprintf("%s/%d", keyCertificates, n) }
 func keyRevokedNode(n id.Node) string { return fmt.Sprintf("%s/%d", keyRevoked, n) }
 
 // SecretKey reports whether a key is shown to nobody.

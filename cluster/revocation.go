@@ -76,7 +76,7 @@ func (i issuer) Issue(n id.Node, role pki.Role, pub ed25519.PublicKey, now time.
 }
 
 // Replaced reports whether this machine has joined a cluster again since this process
-// started: its certificate is another one.
+// started: its key is another one.
 func (c *Cluster) Replaced() bool {
 	file, err := os.Stat(filepath.Join(c.cfg.Dir, fileCluster))
 	if err != nil || os.SameFile(file, c.identIn) && file.ModTime().Equal(c.identIn.ModTime()) {
@@ -87,7 +87,7 @@ func (c *Cluster) Replaced() bool {
 		return false
 	}
 	m, err := pki.Load(c.cfg.Dir)
-	return err == nil && (now.ID != c.ident.ID || now.Node != c.ident.Node || !m.Cert.Equal(c.material.Cert))
+	return err == nil && (now.ID != c.ident.ID || now.Node != c.ident.Node || !m.SameKey(c.credentials.Material()))
 }
 
 // Revoke withdraws the certificates of a node and takes it down if it is up.
@@ -156,4 +156,4 @@ func (c *Cluster) ShutOut(n id.Node) bool {
 }
 
 // CertificateEnd is when the certificate of this node ends.
-func (c *Cluster) CertificateEnd() time.Time { return c.material.Cert.NotAfter }
+func (c *Cluster) CertificateEnd() time.Time { return c.credentials.Material().Cert.NotAfter }

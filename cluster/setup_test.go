@@ -159,7 +159,7 @@ func TestTokens(t *testing.T) {
 		}
 		m.log.Await(t, want)
 	}
-	own, err := pki.NewToken(m.c.material.CA, 0, pki.RoleNode, time.Now().Add(time.Hour))
+	own, err := pki.NewToken(m.c.credentials.Material().CA, 0, pki.RoleNode, time.Now().Add(time.Hour))
 	testkit.Must(t, err)
 	refused("a token that was made up", "unknown token", own.Secret())
 	refused("an expired token", "token expired", m.token(0, -time.Minute))

@@ -30,6 +30,10 @@ func (c *Control) revoke(ctx context.Context, p api.RevokeParams) (api.RevokeRep
 	return api.RevokeReply{Node: p.Node}, c.Cluster.Revoke(ctx, p.Node, p.Cause)
 }
 
+func (c *Control) rotateCA(ctx context.Context, _ struct{}) (api.RotateCAReply, error) {
+	return c.Cluster.RotateCA(ctx)
+}
+
 func (c *Control) force(ctx context.Context, p api.ForceParams) (api.ForceReply, error) {
 	recovery, lost, err := c.Cluster.Force(ctx, p.Cause)
 	return api.ForceReply{Recovery: recovery, Lost: lost}, err

@@ -58,6 +58,7 @@ func (c *Control) methods() []method {
 		{api.MethodClusterShutdown, true, api.Answers(c.shutdown)},
 		{api.MethodClusterToken, true, api.Answers(c.token)},
 		{api.MethodClusterRevoke, true, api.Answers(c.revoke)},
+		{api.MethodClusterRotateCA, true, api.Answers(c.rotateCA)},
 		{api.MethodClusterForce, true, api.Answers(c.force)},
 		{api.MethodClusterRejoin, true, api.Answers(c.rejoin)},
 		{api.MethodRegistryGet, false, api.Answers(c.get)},

@@ -52,11 +52,12 @@ type role struct {
 
 // plan is what the role knows of the cluster.
 type plan struct {
-	Life    id.Incarnation // of this node
-	Epoch   id.Epoch
-	Serving cluster.Serving
-	Peers   map[id.Node]ics.Peer
-	Revoked map[id.Node]time.Time // certificates from before
+	Life     id.Incarnation // of this node
+	Epoch    id.Epoch
+	Serving  cluster.Serving
+	Peers    map[id.Node]ics.Peer
+	Revoked  map[id.Node]time.Time // certificates from before
+	Rotation uint64                // changes when the node daemon has stored the certificates of a new CA
 }
 
 // Control is the node daemon's side of the role.
@@ -222,7 +223,8 @@ func (c *Control) tell(ctx context.Context, call *api.Call) error {
 	for {
 		serving, fenced := c.cluster.Serving().Get()
 		members, changed := c.cluster.Members().Get()
-		p := plan{Life: c.cluster.Incarnation(), Serving: serving}
+		rotation, rotated := c.cluster.Rotation().Get()
+		p := plan{Life: c.cluster.Incarnation(), Serving: serving, Rotation: rotation}
 		if serving.OK { // else its view may be one of the past
 			p.Epoch, p.Peers, p.Revoked = members.Epoch, map[id.Node]ics.Peer{}, map[id.Node]time.Time{}
 			for _, n := range members.Nodes {
@@ -236,6 +238,7 @@ func (c *Control) tell(ctx context.Context, call *api.Call) error {
 		}
 		select {
 		case <-fenced:
+		case <-rotated:
 		case <-changed:
 		case <-ctx.Done():
 			return context.Cause(ctx)

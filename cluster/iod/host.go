@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/pki"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/gate"
@@ -54,7 +55,7 @@ type Host struct {
 	HandedOver bool
 
 	slots       slotTable
-	certificate []byte                                       // of this node
+	credentials *pki.Credentials
 	runsOn      func(context.Context, id.Node) (bool, error) // asks the daemon
 	revocations atomic.Pointer[map[id.Node]time.Time]        // of the plan: a handshake must not wait for mu
 

@@ -1,7 +1,6 @@
 package iod
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -174,7 +173,8 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}), joining: true,
-		lives: map[id.Node]*life{ident.Node: newLife(0)}, certificate: m.TLS().Certificate[0]}
+		lives: map[id.Node]*life{ident.Node: newLife(0)}}
+	h.credentials = pki.NewCredentials(m, h.revoked)
 	h.lives[h.Self].runs = true
 	h.runsOn = func(ctx context.Context, n id.Node) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
@@ -201,7 +201,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		return nil, err
 	}
 	h.Transport, err = ics.New(ics.Config{Self: h.Self, Log: log, Dial: dial,
-		Credentials: pki.NewCredentials(m, h.revoked),
+		Credentials: h.credentials,
 		Limits: ics.Limits{StreamsPerPeer: streamsPerPeer, CallsPerConn: callsPerConn,
 			BackoffMax: 200 * time.Millisecond}})
 	if err != nil {
@@ -265,12 +265,13 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *group, parts []P
 // followDaemon takes the plans of the node daemon and of those after it, until ctx ends or one of them is
 // another node.
 func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
+	var rotation uint64
 	for range retry.Until(ctx, 10*time.Millisecond, 100*time.Millisecond) {
 		c, err := api.Dial(ctx)
 		if err != nil {
 			continue
 		}
-		if m, err := pki.Load(stateDir); err == nil && !bytes.Equal(m.TLS().Certificate[0], h.certificate) {
+		if m, err := pki.Load(stateDir); err == nil && !m.SameKey(h.credentials.Material()) {
 			return errors.Join(errors.New("this machine has rejoined with a different certificate"), c.Close())
 		}
 		_ = c.Stream(ctx, methodPlan, struct{}{}, func(text json.RawMessage) error { // until it is killed
@@ -278,7 +279,16 @@ func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
 			if err := json.Unmarshal(text, &p); err != nil {
 				return err
 			}
-			h.follow(p)
+			if h.follow(p); p.Rotation == rotation {
+				return nil
+			}
+			m, err := pki.Load(stateDir)
+			if err != nil || !m.SameKey(h.credentials.Material()) {
+				return errors.Join(errors.New("cannot load the renewed certificate"), err) // the loop retries
+			}
+			rotation = p.Rotation
+			h.credentials.Set(m)
+			h.Transport.Recheck()
 			return nil
 		})
 		_ = c.Close()

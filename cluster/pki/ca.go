@@ -64,13 +64,18 @@ func NewCA(name string, now time.Time) (*CAKey, error) {
 	if err := checkClusterName(name); err != nil {
 		return nil, err
 	}
-	pub, key, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("create cluster key: %w", err)
-	}
 	var raw [clusterIDLen / 2]byte
 	if _, err := rand.Read(raw[:]); err != nil {
 		return nil, fmt.Errorf("create cluster ID: %w", err)
+	}
+	return newAuthority(name, hex.EncodeToString(raw[:]), now)
+}
+
+// newAuthority creates a CA with a new key for the cluster with the given name and ID.
+func newAuthority(name, cluster string, now time.Time) (*CAKey, error) {
+	pub, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("create cluster key: %w", err)
 	}
 	serial, err := newSerial()
 	if err != nil {
@@ -78,7 +83,7 @@ func NewCA(name string, now time.Time) (*CAKey, error) {
 	}
 	template := &x509.Certificate{
 		SerialNumber:          serial,
-		Subject:               pkix.Name{CommonName: name, SerialNumber: hex.EncodeToString(raw[:])},
+		Subject:               pkix.Name{CommonName: name, SerialNumber: cluster},
 		NotBefore:             now.Add(-ClockTolerance),
 		NotAfter:              now.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign,

@@ -9,6 +9,12 @@
 // to this cluster, have a well-formed URI, not be revoked, and be within its validity period ± 48 hours. Each check
 // fails with a distinct error.
 //
+// # Rotation
+//
+// CAKey.Rotate replaces the CA's key and certifies the existing node keys again. The cluster ID does not change. A
+// Verifier that knows the Rotation accepts those keys with any certificate, and nothing else that the old CA signed. A
+// Verifier that does not know it follows the links in the peer's chain from its own CA to the new one.
+//
 // # Joining
 //
 // A token holds a hash that pins the CA, and the seed of an ed25519 key. The joining machine presents a self-signed
@@ -24,8 +30,8 @@
 //
 // # Goroutines and locks
 //
-// The package has no goroutines and no locks; its values are immutable. Functions supplied by the caller
-// (Verifier.Revoked, Authority) must be safe for concurrent use.
+// The package has no goroutines and no locks; its values other than Credentials are immutable.
+// Functions supplied by the caller (Verifier.Revoked, Authority) must be safe for concurrent use.
 //
 // # Invariants
 //

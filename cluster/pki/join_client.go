@@ -175,7 +175,7 @@ func (j *Join) accept(ca *CA, reply joinReply) (*Joined, error) {
 		Members: reply.Members}, nil
 }
 
-var errPin = errors.New("its CA is not the one the token names")
+var errPin = errors.New("its CA is not the one the token names, or was rotated since the token was made")
 
 // pinnedCA finds the CA certificate with the pinned key in the chain.
 func pinnedCA(chain []*x509.Certificate, pin [32]byte) (*CA, error) {

@@ -18,18 +18,20 @@ import (
 
 // Names of the files in the state directory (/var/lib/ssi).
 const (
-	FileCA      = "ca.crt"
-	FileCert    = "node.crt"
-	FileKey     = "node.key"
-	FilePending = "joining.key" // of a join that has not succeeded yet
-	maxPEMFile  = 64 << 10
+	FileCA       = "ca.crt"
+	FileCert     = "node.crt"
+	FileKey      = "node.key"
+	FilePending  = "joining.key"  // of a join that has not succeeded yet
+	FileRotation = "rotation.pem" // of the last CA rotation; overrides FileCA and FileCert
+	maxPEMFile   = 256 << 10
 )
 
 // Material is what a node needs to prove who it is.
 type Material struct {
-	CA   *CA
-	Cert *x509.Certificate
-	Key  ed25519.PrivateKey
+	CA       *CA
+	Cert     *x509.Certificate
+	Key      ed25519.PrivateKey
+	Rotation *Rotation // that created CA; nil if there was none, or if the node has just joined
 }
 
 // String names it; like its relatives below it keeps the key out of messages.
@@ -54,9 +56,15 @@ func (m Material) check() error {
 }
 
 // TLS is the certificate chain to present: the node's and the CA's, which a
-// joiner needs to find what its token pins.
+// joiner needs to find what its token pins, then the links from earlier CAs.
 func (m Material) TLS() *tls.Certificate {
-	return &tls.Certificate{Certificate: [][]byte{m.Cert.Raw, m.CA.Cert.Raw}, PrivateKey: m.Key, Leaf: m.Cert}
+	chain := [][]byte{m.Cert.Raw, m.CA.Cert.Raw}
+	if m.Rotation != nil {
+		for _, link := range m.Rotation.links {
+			chain = append(chain, link.Raw)
+		}
+	}
+	return &tls.Certificate{Certificate: chain, PrivateKey: m.Key, Leaf: m.Cert}
 }
 
 // Save writes ca.crt, node.crt and node.key into dir, the key last: who finds
@@ -69,10 +77,10 @@ func (m Material) Save(dir string) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, FileCA), certPEM(m.CA.Cert.Raw)); err != nil {
+	if err := os.Remove(filepath.Join(dir, FileRotation)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, FileCert), certPEM(m.Cert.Raw)); err != nil {
+	if err := m.saveCertificates(dir); err != nil {
 		return err
 	}
 	if err := writeFile(filepath.Join(dir, FileKey), key); err != nil {
@@ -82,6 +90,22 @@ func (m Material) Save(dir string) error {
 		return err
 	}
 	return nil
+}
+
+// SaveRenewed stores the result of Renew. The first write switches the node atomically. The others are for releases
+// that do not read FileRotation.
+func (m Material) SaveRenewed(dir string) error {
+	if err := writeFile(filepath.Join(dir, FileRotation), m.Rotation.Marshal()); err != nil {
+		return err
+	}
+	return m.saveCertificates(dir)
+}
+
+func (m Material) saveCertificates(dir string) error {
+	if err := writeFile(filepath.Join(dir, FileCA), certPEM(m.CA.Cert.Raw)); err != nil {
+		return err
+	}
+	return writeFile(filepath.Join(dir, FileCert), certPEM(m.Cert.Raw))
 }
 
 // PendingKey is the key to join with: that of an earlier try which was cut off,
@@ -134,10 +158,36 @@ func Load(dir string) (Material, error) {
 		return Material{}, fmt.Errorf("%s is damaged: %w; restore it or join again", path, err)
 	}
 	m := Material{CA: ca, Cert: cert, Key: key}
-	if err := m.check(); err != nil {
+	rotation, err := loadRotation(dir) // last, because SaveRenewed writes it first
+	if err != nil {
+		return Material{}, err
+	}
+	if rotation != nil {
+		m, err = m.Renew(rotation)
+	} else {
+		err = m.check()
+	}
+	if err != nil {
 		return Material{}, fmt.Errorf("%s: %w; restore the files or join again", dir, err)
 	}
 	return m, nil
+}
+
+// loadRotation reads FileRotation. It returns nil if the file does not exist.
+func loadRotation(dir string) (*Rotation, error) {
+	path := filepath.Join(dir, FileRotation)
+	text, err := whole.Read(path, maxPEMFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	r, err := ParseRotation(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s is damaged: %w; copy it from another node", path, err)
+	}
+	return r, nil
 }
 
 // LoadCA reads ca.crt.

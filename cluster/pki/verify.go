@@ -21,9 +21,10 @@ var (
 
 // Verifier decides whether a certificate belongs to a node of the cluster.
 type Verifier struct {
-	CA      *CA
-	Revoked func(Identity) bool // nil: none is revoked; must be quick and not block
-	Now     Clock
+	CA       *CA
+	Rotation *Rotation           // that created CA; may be nil
+	Revoked  func(Identity) bool // nil: none is revoked; must be quick and not block
+	Now      Clock
 }
 
 // Verify checks the certificate a peer presented (the first of its chain) and
@@ -41,8 +42,16 @@ func (v *Verifier) Verify(chain []*x509.Certificate) (Identity, error) {
 	if who.Cluster != v.CA.Cluster {
 		return Identity{}, fmt.Errorf("%w %s (this is cluster %s)", ErrForeign, who.Cluster, v.CA.Cluster)
 	}
-	if err := cert.CheckSignatureFrom(v.CA.Cert); err != nil {
-		return Identity{}, fmt.Errorf("%w: %w", ErrNotSigned, err)
+	if renewed := v.Rotation.renewal(cert); renewed != nil { // the peer may not have switched to it yet
+		cert = renewed
+		if who, err = IdentityOf(cert); err != nil {
+			return Identity{}, fmt.Errorf("%w: %w", ErrMalformed, err)
+		}
+	}
+	if cert.CheckSignatureFrom(v.CA.Cert) != nil {
+		if err := cert.CheckSignatureFrom(successor(v.CA.Cert, chain)); err != nil {
+			return Identity{}, fmt.Errorf("%w: %w", ErrNotSigned, err)
+		}
 	}
 	// Signed by us from here on; the rest guards against a CA used wrongly.
 	if cert.IsCA || cert.PublicKeyAlgorithm != x509.Ed25519 || len(cert.UnhandledCriticalExtensions) > 0 ||

@@ -16,6 +16,7 @@ const (
 	MethodClusterShutdown = "ssi.cluster.Shutdown" // ShutdownParams → ShutdownReply; root
 	MethodClusterToken    = "ssi.cluster.Token"    // TokenParams → TokenReply; root
 	MethodClusterRevoke   = "ssi.cluster.Revoke"   // RevokeParams → RevokeReply; root
+	MethodClusterRotateCA = "ssi.cluster.RotateCA" // nothing → RotateCAReply; root
 	MethodClusterForce    = "ssi.cluster.Force"    // ForceParams → ForceReply; root
 	MethodClusterRejoin   = "ssi.cluster.Rejoin"   // RejoinParams → RejoinReply; root
 )
@@ -271,6 +272,13 @@ type RevokeParams struct {
 // RevokeReply says what was withdrawn.
 type RevokeReply struct {
 	Node id.Node `json:"node"`
+}
+
+// RotateCAReply is the result of replacing the CA.
+type RotateCAReply struct {
+	Renewed  []id.Node `json:"renewed"`            // nodes that have a certificate of the new CA
+	Down     []id.Node `json:"down,omitempty"`     // those of Renewed that trust the old CA until they return
+	Excluded []id.Node `json:"excluded,omitempty"` // nodes that joined but never started; they must join again
 }
 
 // ForceParams makes the node that is asked the only voter: the operator vouches

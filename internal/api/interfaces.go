@@ -23,7 +23,7 @@ func methods() []method {
 		{MethodClusterSetState, SetStateParams{}, SetStateReply{}}, {MethodClusterShutdown, ShutdownParams{},
 			ShutdownReply{}}, {MethodClusterToken, TokenParams{}, TokenReply{}},
 		{MethodClusterRevoke, RevokeParams{}, RevokeReply{}}, {MethodClusterForce, ForceParams{}, ForceReply{}},
-		{MethodClusterRejoin, RejoinParams{}, RejoinReply{}},
+		{MethodClusterRejoin, RejoinParams{}, RejoinReply{}}, {MethodClusterRotateCA, struct{}{}, RotateCAReply{}},
 		{ExecRun, ExecRequest{}, ExecReply{}}, {ExecResume, ExecResumption{}, struct{}{}},
 		{ExecRevoke, ExecRevocation{}, struct{}{}},
 		{MethodMachineList, MachineListParams{}, MachineListReply{}},
