@@ -11,6 +11,7 @@ import (
 	"ssi/cfs/cfsd"
 	"ssi/cluster"
 	"ssi/cluster/control"
+	"ssi/cluster/detour"
 	"ssi/cluster/firewall"
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
@@ -172,6 +173,14 @@ func (n *role) assemble() (a *assembly, err error) {
 		self.TellLinks(ctx, c)
 		return nil
 	}})
+
+	detours := detour.New(detour.Config{Self: c.Self(), Addrs: self.Addrs, Log: n.log, Members: func() *member.View {
+		if !c.Current().Load() {
+			return nil
+		}
+		return c.Members().Load()
+	}})
+	a.add(Part{Name: "interconnects", Run: detours.Run, Status: detours.Status})
 
 	methods := &control.Control{
 		Cluster: c, Strays: space.Strays, Loads: space.Loads, Time: clock.Status,

@@ -225,9 +225,8 @@ func TestBondOfMachines(t *testing.T) {
 	b.await(first, `ssi onnode 2 true 2>/dev/null`)
 	b.WaitState(first, 2, "UP")
 
-	// Connections over the first interconnect time out.
-	for _, m := range b.nodes {
-		b.await(m, `! awk '$4=="01" && $2 ~ /380A:/ {print}' /proc/net/tcp /proc/net/tcp6 | grep -q .`)
+	for i, m := range b.nodes { // the first addresses are reached through the second interconnect
+		b.await(m, fmt.Sprintf(`ping -c 1 -W 1 10.56.0.%d >/dev/null`, 2-i))
 	}
 	b.works(2)
 	check = b.begin()
