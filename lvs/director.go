@@ -167,7 +167,7 @@ func (d *Director) decide(ctx context.Context, members *member.View, o *orders) 
 	o.settings = s
 	var unfit, err error
 	if s.permits(self) {
-		o.links, unfit = s.links(self.Info)
+		o.links, unfit = s.links(self.Info, members.Nodes)
 		o.standsBy = unfit == nil
 	}
 	mine := c.Node == self.Node && c.Incarnation == d.Cluster.Incarnation()

@@ -6,10 +6,10 @@
 // incarnation ends, a node writes its own claim by compare-and-swap. The claim thus acts as a lease, because a node
 // stops serving before it is declared dead (cluster/core).
 //
-// The director's daemon, rather than any kernel, answers ARP requests for a virtual address, and it checks its lease
-// before each reply. A director that is partitioned, killed or stopped therefore stops replying before its successor
-// starts. Its kernel accepts packets still sent to it until the address lifetime, which is renewed with the lease,
-// expires.
+// The director's daemon, rather than any kernel, answers ARP requests and neighbor solicitations for a virtual
+// address, and it checks its lease before each reply. A director that is partitioned, killed or stopped therefore
+// stops replying before its successor starts. Its kernel accepts packets still sent to it until the address lifetime,
+// which is renewed with the lease, expires.
 //
 //	director.go   the main loop and director election
 //	settings.go   the state in the registry
@@ -20,7 +20,7 @@
 // that watches the registry, one per address being probed, and the goroutines of the responders and the relay. It
 // waits for all of them.
 //
-// The package supports up to config.MaxVirtual IPv4 addresses, on Ethernet only. Failed operations are retried every
+// The package supports up to config.MaxVirtual addresses, on Ethernet only. Failed operations are retried every
 // lookTime.
 //
 // The package must never answer for an address without the lease, accept an address before verifying that it is

@@ -56,9 +56,9 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 	}
 	d.done = o
 	forwarded := d.forwardFor(o)
-	if !o.directs && len(o.accepts) > 0 {
+	if i := slices.IndexFunc(o.accepts, netip.Addr.Is4); !o.directs && i >= 0 {
 		self := d.Cluster.Members().Load().Get(d.Cluster.Self())
-		forwarded = cmp.Or(forwarded, admitForwarded(self.Info, o.accepts[0]))
+		forwarded = cmp.Or(forwarded, admitForwarded(self.Info, o.accepts[i]))
 	}
 	life := time.Duration(0)
 	if o.directs {
@@ -111,7 +111,7 @@ func (d *Director) forwardFor(o orders) (failed error) {
 	vips := slices.DeleteFunc(slices.Clone(o.vips), func(a netip.Addr) bool { return !slices.Contains(d.unused, a) })
 	if kernel {
 		failed = d.kernel.SetRole(ipvs.Role{Directs: o.directs, Masquerade: o.Forwarding == config.ForwardMasquerade,
-			Link: o.sync, SyncID: o.vips[0].As4()[3]})
+			Link: o.sync, SyncID: o.vips[0].As16()[15], IPv6: o.syncIPv6})
 	}
 	if d.kernel != nil && (!kernel || failed != nil) {
 		failed, d.kernel = errors.Join(failed, d.kernel.Close()), nil
@@ -127,18 +127,22 @@ func (d *Director) forwardFor(o orders) (failed error) {
 	}
 	if f := d.forwarder(); f != nil {
 		for _, vip := range vips {
-			failed = cmp.Or(failed, f.Apply(vip, o.table))
+			failed = cmp.Or(failed, f.Apply(vip, o.table.For(vip)))
 		}
 	}
 	if o.directs && o.gateway != "" { // for the answers of the servers
-		if err := os.WriteFile("/proc/sys/net/ipv4/conf/"+o.gateway+"/forwarding", []byte("1"), 0); err != nil {
+		sysctl := "/proc/sys/net/ipv4/conf/" + o.gateway + "/forwarding"
+		if o.vips[0].Is6() { // IPv6 forwards only on all interfaces or on none (ip6_forward)
+			sysctl = "/proc/sys/net/ipv6/conf/all/forwarding"
+		}
+		if err := os.WriteFile(sysctl, []byte("1"), 0); err != nil {
 			failed = cmp.Or(failed, fmt.Errorf("enable forwarding on the gateway: %w", err))
 		}
 	}
 	return failed
 }
 
-// respond answers ARP for what the director accepts.
+// respond answers ARP and neighbor solicitations for what the director accepts.
 func (d *Director) respond(o orders) (failed error) {
 	d.silence(func(a netip.Addr, r *netconf.Responder) bool {
 		return slices.Contains(o.accepts, a) && o.of[a] != nil && o.of[a].Index == r.Link.Index &&

@@ -6,22 +6,24 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
-	"strings"
+
+	"github.com/vishvananda/netlink"
 
 	"ssi/cluster/member"
+	"ssi/internal/netconf"
 )
 
 // links are the interfaces that a director needs.
 type links struct {
-	of      map[netip.Addr]*net.Interface // where each virtual address, and the gateway, is asked for
-	gateway string                        // that of the gateway, if there is one
-	sync    string                        // that of the interconnect
+	of       map[netip.Addr]*net.Interface // where each virtual address, and the gateway, is asked for
+	gateway  string                        // that of the gateway, if there is one
+	sync     string                        // that of the interconnect
+	syncIPv6 bool                          // the interconnect and the virtual addresses have only IPv6
 }
 
 // links finds them on this node. An error is why it cannot direct.
-func (s settings) links(self member.Info) (l links, err error) {
+func (s settings) links(self member.Info, peers []member.Node) (l links, err error) {
 	all, err := net.Interfaces()
 	if err != nil {
 		return l, fmt.Errorf("list the interfaces: %w", err)
@@ -42,7 +44,30 @@ func (s settings) links(self member.Info) (l links, err error) {
 	own, _ := netip.ParseAddrPort(self.Addr) // a name is in no network
 	inner, _ := find(all, "", own.Addr())
 	l.sync = cmp.Or(inner, l.of[s.vips[0]]).Name
+	if len(self.Others) > 0 {
+		l.sync = cmp.Or(busiestLink(all, peers), l.sync)
+	}
+	l.syncIPv6 = own.Addr().Is6() && !slices.ContainsFunc(s.vips, netip.Addr.Is4)
 	return l, nil
+}
+
+// busiestLink returns the interface that carries the routes to most of the peers, or "". That is another interconnect
+// while the first one has failed (package cluster/detour).
+func busiestLink(all []net.Interface, peers []member.Node) (name string) {
+	counts, most := map[int]int{}, 0
+	for _, n := range peers {
+		if addr, err := netip.ParseAddrPort(n.Info.Addr); err == nil && n.State.Alive() {
+			if routes, err := netlink.RouteGet(addr.Addr().AsSlice()); err == nil && len(routes) > 0 {
+				counts[routes[0].LinkIndex]++
+			}
+		}
+	}
+	for _, link := range all {
+		if counts[link.Index] > most {
+			name, most = link.Name, counts[link.Index]
+		}
+	}
+	return name
 }
 
 // find is the interface of a name, or without one the first that is in the network of addr.
@@ -71,26 +96,16 @@ func find(all []net.Interface, name string, addr netip.Addr) (*net.Interface, er
 // admitForwarded lets a node accept the packets that a director routes to it over a separate interconnect. Strict
 // reverse-path filtering drops them, because the replies leave by another interface.
 func admitForwarded(self member.Info, vip netip.Addr) error {
-	const strict, loose = "1", "2"
 	all, err := net.Interfaces()
-	own, _ := netip.ParseAddrPort(self.Addr) // a name is in no network
-	inner, _ := find(all, "", own.Addr())
-	if inner == nil {
-		return err
+	for _, text := range append([]string{self.Addr}, self.Others...) {
+		own, _ := netip.ParseAddrPort(text) // a name is in no network
+		inner, _ := find(all, "", own.Addr())
+		if inner == nil {
+			continue
+		}
+		if outer, _ := find([]net.Interface{*inner}, "", vip); outer == nil {
+			err = errors.Join(err, netconf.LoosenReversePath(inner.Name))
+		}
 	}
-	if outer, _ := find([]net.Interface{*inner}, "", vip); outer != nil {
-		return nil
-	}
-	path := func(link string) string { return "/proc/sys/net/ipv4/conf/" + link + "/rp_filter" }
-	mode := func(link string) string {
-		text, _ := os.ReadFile(path(link)) // the interface is gone
-		return strings.TrimSpace(string(text))
-	}
-	if max(mode("all"), mode(inner.Name)) != strict { // as the kernel combines them
-		return nil
-	}
-	if err := os.WriteFile(path(inner.Name), []byte(loose), 0); err != nil {
-		return fmt.Errorf("accept forwarded packets: %w", err)
-	}
-	return nil
+	return err
 }

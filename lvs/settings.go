@@ -61,6 +61,12 @@ func (d *Director) Configured() bool {
 	return len(entries) > 0
 }
 
+// Addresses returns the configured virtual addresses.
+func (d *Director) Addresses() []netip.Addr {
+	s, _ := settingsOf(d.Cluster.Registry().Stale(), d.Cluster.Members().Load(), 0) // decide reports the error
+	return s.vips
+}
+
 // permits reports whether a node may direct.
 func (s settings) permits(n member.Node) bool {
 	named := func(who string) bool {

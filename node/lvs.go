@@ -23,7 +23,8 @@ func (a *assembly) addLVS(c *cluster.Cluster, local *api.Server, loads func(cont
 		Relay: func() table.Forwarder { return relay.New(a.log) },
 		Load:  func(modules []string) error { return sys.OnThread(func() error { return LoadModules(modules) }) }})
 	ports = port.New(port.Config{Cluster: c, Log: a.log, Stats: director.Stats, Loads: loads,
-		Directs: func() bool { return director.Status().Does != "" }, Virtual: director.Configured, Units: units})
+		Directs: func() bool { return director.Status().Does != "" }, Virtual: director.Configured,
+		Addresses: director.Addresses, Units: units})
 	ports.Register(local)
 	a.add(Part{Name: "ports", Status: ports.Status, Run: func(ctx context.Context) error {
 		ports.Run(ctx)

@@ -13,9 +13,9 @@ import (
 // parseAddress reads an address. Without a prefix length it is a single IP, in whichever network contains it.
 func parseAddress(text string) (netip.Prefix, error) {
 	a, err := config.ParseAddress(text)
-	if err != nil || !a.IP.Is4() || !a.IP.IsGlobalUnicast() || a.Port != 0 {
+	if err != nil || a.IP.Zone() != "" || !a.IP.IsGlobalUnicast() || a.Port != 0 {
 		return netip.Prefix{},
-			fmt.Errorf("Address=%s: must be an IPv4 address, such as 10.0.0.50 or 10.0.0.50/24", text)
+			fmt.Errorf("Address=%s: must be an IP address, such as 10.0.0.50, 10.0.0.50/24 or fd00::50/64", text)
 	}
 	return cmp.Or(a.Prefix, netip.PrefixFrom(a.IP, a.IP.BitLen())), nil
 }

@@ -49,7 +49,7 @@ func (v CVIP) checkAddresses() error {
 		if err := checkVirtual(text); err != nil {
 			return err
 		}
-		if slices.Contains(v.Address[:i], text) {
+		if listed(v.Address[:i], text) {
 			return fmt.Errorf("%s is listed twice", text)
 		}
 	}
@@ -58,9 +58,9 @@ func (v CVIP) checkAddresses() error {
 
 func checkVirtual(text string) error {
 	a, err := netip.ParseAddr(text)
-	if err != nil || !a.Is4() {
+	if err != nil || a.Zone() != "" || a.Is4In6() || a.Is6() && a.IsLinkLocalUnicast() {
 		return cmp.Or(CheckHostPart(text),
-			fmt.Errorf("%q: must be an IPv4 address of a host, such as 10.0.0.50", text))
+			fmt.Errorf("%q: must be an IPv4 or global IPv6 address of a host, such as 10.0.0.50 or fd00::50", text))
 	}
 	return checkHost(a)
 }
@@ -76,10 +76,27 @@ func (v CVIP) checkGateway(text string) error {
 	switch {
 	case v.Forwarding != ForwardMasquerade:
 		return errors.New(`requires forwarding = "masquerade"`)
-	case slices.Contains(v.Address, text):
+	case listed(v.Address, text):
 		return fmt.Errorf("%s is a virtual address; the gateway must be a different address", text)
 	}
-	return checkVirtual(text)
+	if err := checkVirtual(text); err != nil {
+		return err
+	}
+	for _, vip := range v.Address {
+		if a, err := netip.ParseAddr(vip); err == nil && a.Is4() != netip.MustParseAddr(text).Is4() {
+			return fmt.Errorf("%s and the virtual address %s must have the same IP version", text, vip)
+		}
+	}
+	return nil
+}
+
+// listed reports whether texts contains an address, in any spelling.
+func listed(texts []string, text string) bool {
+	want, err := netip.ParseAddr(text)
+	return err == nil && slices.ContainsFunc(texts, func(other string) bool {
+		a, _ := netip.ParseAddr(other)
+		return a == want
+	})
 }
 
 func (v CVIP) checkDirectors() error {

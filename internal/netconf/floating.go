@@ -1,15 +1,14 @@
 package netconf
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"time"
 
-	"github.com/mdlayher/packet"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -31,7 +30,7 @@ func isFloating(a netlink.Addr) bool {
 	return ones == bits && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0
 }
 
-// TakeFloating gives this machine an IPv4 address beside those that it has in the same network, and tells its
+// TakeFloating gives this machine an address beside those that it has in the same network, and tells its
 // neighbours. It fails if another machine uses the address.
 func TakeFloating(ctx context.Context, p netip.Prefix) error {
 	links, err := netlink.LinkList()
@@ -39,7 +38,7 @@ func TakeFloating(ctx context.Context, p netip.Prefix) error {
 		return fmt.Errorf("address %s: %w", p.Addr(), err)
 	}
 	for _, l := range links {
-		addrs, err := netlink.AddrList(l, netlink.FAMILY_V4)
+		addrs, err := netlink.AddrList(l, netlink.FAMILY_ALL)
 		if err != nil {
 			return fmt.Errorf("address %s: %w", p.Addr(), err)
 		}
@@ -60,35 +59,36 @@ func takeFloating(ctx context.Context, l netlink.Link, addr netip.Addr) error {
 	if err := probe(ctx, ifc, ifc.HardwareAddr, addr); err != nil {
 		return err
 	}
-	host := &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(addr, addr.BitLen())), Flags: floatingFlags}
-	if err := netlink.AddrReplace(l, host); err != nil {
+	if err := netlink.AddrReplace(l, floatingAddr(addr)); err != nil {
 		return fmt.Errorf("%s: address %s: %w", ifc.Name, addr, err)
 	}
-	conn, err := packet.Listen(ifc, packet.Raw, unix.ETH_P_ARP, nil)
+	s, err := openNeighborSocket(ifc, ifc.HardwareAddr, addr)
 	if err != nil {
-		return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
+		return err
 	}
-	defer conn.Close()
-	frame := announcement(ifc.HardwareAddr, addr)
+	defer s.close()
 	for range announcements {
-		if _, err := conn.WriteTo(frame, &packet.Addr{HardwareAddr: bytes.Repeat([]byte{0xff}, 6)}); err != nil {
-			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
+		if err := s.send(s.announcement()); err != nil {
+			return err
 		}
 		time.Sleep(announcePause)
 	}
 	return nil
 }
 
-// announcement is a gratuitous ARP.
-func announcement(mac net.HardwareAddr, addr netip.Addr) []byte {
-	frame := probeFrame(mac, addr)
-	copy(frame[28:32], addr.AsSlice()) // in its own name
-	return frame
+// floatingAddr returns a permanent host address with floatingFlags. An IPv6 address is deprecated, so that the kernel
+// does not choose it as the source of other connections, which would break when it moves.
+func floatingAddr(addr netip.Addr) *netlink.Addr {
+	a := &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(addr, addr.BitLen())), Flags: floatingFlags}
+	if addr.Is6() {
+		a.ValidLft = math.MaxUint32 // with a preferred lifetime of 0
+	}
+	return a
 }
 
 // DropFloating takes the address from this machine, if TakeFloating gave it.
 func DropFloating(addr netip.Addr) error {
-	addrs, err := netlink.AddrList(nil, netlink.FAMILY_V4)
+	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return fmt.Errorf("address %s: %w", addr, err)
 	}
@@ -107,10 +107,10 @@ func DropFloating(addr netip.Addr) error {
 	return nil
 }
 
-// AddressLinks returns the IPv4 addresses of this machine, and whether the link of each is up and has a carrier.
+// AddressLinks returns the addresses of this machine, and whether the link of each is up and has a carrier.
 func AddressLinks() (map[netip.Addr]bool, error) {
 	links, err := netlink.LinkList()
-	addrs, failed := netlink.AddrList(nil, netlink.FAMILY_V4)
+	addrs, failed := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err = errors.Join(err, failed); err != nil {
 		return nil, fmt.Errorf("list the addresses: %w", err)
 	}

@@ -1,9 +1,8 @@
 package netconf
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -13,8 +12,6 @@ import (
 
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"github.com/insomniacslk/dhcp/dhcpv4/nclient4"
-	"github.com/mdlayher/packet"
-	"golang.org/x/sys/unix"
 )
 
 // An address is asked for so often, so far apart, before it is used. RFC 5227 has three
@@ -28,32 +25,6 @@ const (
 // errTaken is why an address that a server gave is not used.
 var errTaken = errors.New("another machine uses the address")
 
-const frameARP = 14 + 28 // Ethernet header and packet (RFC 826)
-
-// probeFrame asks who has addr, in the name of nobody (RFC 5227, 2.1.1).
-func probeFrame(mac net.HardwareAddr, addr netip.Addr) []byte {
-	b := append(bytes.Repeat([]byte{0xff}, 6), mac...)
-	b = binary.BigEndian.AppendUint16(b, unix.ETH_P_ARP)
-	b = append(b, 0, 1, 8, 0, 6, 4, 0, 1) // Ethernet, IPv4, a question
-	b = append(append(b, mac...), 0, 0, 0, 0)
-	return append(append(b, make([]byte, 6)...), addr.AsSlice()...)
-}
-
-// claims reports whether a frame says that another machine has addr, or is about to
-// take it.
-func claims(frame []byte, mac net.HardwareAddr, addr netip.Addr) (by net.HardwareAddr, ok bool) {
-	if len(frame) < frameARP || binary.BigEndian.Uint16(frame[12:]) != unix.ETH_P_ARP {
-		return nil, false
-	}
-	sender, from, to := net.HardwareAddr(frame[22:28]), frame[28:32], frame[38:42]
-	if bytes.Equal(sender, mac) {
-		return nil, false
-	}
-	a := addr.AsSlice()
-	probed := binary.BigEndian.Uint16(frame[20:]) == 1 && bytes.Equal(from, make([]byte, 4)) && bytes.Equal(to, a)
-	return bytes.Clone(sender), bytes.Equal(from, a) || probed
-}
-
 // probe finds out whether another machine on the link has the address; the error is
 // errTaken then.
 func (c *client) probe(ctx context.Context, addr netip.Addr) error {
@@ -65,33 +36,29 @@ func (c *client) probe(ctx context.Context, addr netip.Addr) error {
 }
 
 func probe(ctx context.Context, ifc *net.Interface, mac net.HardwareAddr, addr netip.Addr) error {
-	conn, err := packet.Listen(ifc, packet.Raw, unix.ETH_P_ARP, nil)
+	s, err := openNeighborSocket(ifc, mac, addr)
 	if err != nil {
-		return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
+		return err
 	}
-	defer conn.Close()
-	buf := make([]byte, 1514)
+	defer s.close()
+	buffer := make([]byte, maxFrame)
 	for range probes {
-		if ctx.Err() != nil {
-			return ctx.Err()
+		if err := cmp.Or(ctx.Err(), s.wrap(s.conn.SetDeadline(time.Now().Add(probeWait)))); err != nil {
+			return err
 		}
-		if err := conn.SetDeadline(time.Now().Add(probeWait)); err != nil {
-			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
-		}
-		if _, err := conn.WriteTo(probeFrame(mac, addr),
-			&packet.Addr{HardwareAddr: bytes.Repeat([]byte{0xff}, 6)}); err != nil {
-			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
+		if err := s.send(s.probe()); err != nil {
+			return err
 		}
 		for {
-			n, _, err := conn.ReadFrom(buf)
+			_, kind, sender, err := s.receive(buffer)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break
 			}
 			if err != nil {
-				return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
+				return err
 			}
-			if by, ok := claims(buf[:n], mac, addr); ok {
-				return fmt.Errorf("%s: %w %s: %s", ifc.Name, errTaken, addr, by)
+			if kind != asking {
+				return fmt.Errorf("%s: %w %s: %s", ifc.Name, errTaken, addr, sender)
 			}
 		}
 	}

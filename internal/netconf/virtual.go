@@ -1,9 +1,8 @@
 package netconf
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -14,31 +13,48 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mdlayher/packet"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
 const (
-	// virtualLabel marks the addresses of Accept.
-	virtualLabel = "lo:cvip"
+	// virtualLabel marks the IPv4 addresses of Accept.
+	virtualLabel  = "lo:cvip"
+	loopbackIndex = 1
 	// rivalTime is how often a Responder asks whether another machine has its address, too.
 	rivalTime = 10 * time.Second
 )
 
-// Accept makes addrs the IPv4 addresses for which this machine takes packets and answers no ARP. With a life other
-// than 0 the kernel removes them after it, up to two seconds late.
+// isVirtual reports whether Accept has added an address. IPv6 addresses have no labels, so flags identify them.
+func isVirtual(a netlink.Addr) bool {
+	const flags = floatingFlags | unix.IFA_F_DEPRECATED
+	return a.Label == virtualLabel || a.LinkIndex == loopbackIndex && a.IP.To4() == nil && a.Flags&flags == flags
+}
+
+// virtualAddr returns an address for lo that expires after some seconds, or never if that is 0.
+func virtualAddr(addr netip.Addr, seconds int) *netlink.Addr {
+	if addr.Is4() {
+		return &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(addr, addr.BitLen())), Label: virtualLabel,
+			Scope: unix.RT_SCOPE_HOST, ValidLft: seconds, PreferedLft: seconds}
+	}
+	a := floatingAddr(addr) // the kernel answers neighbor solicitations only on the address's own interface
+	a.ValidLft = cmp.Or(seconds, a.ValidLft)
+	return a
+}
+
+// Accept makes addrs the addresses for which this machine accepts packets without telling its neighbours. With a life
+// other than 0 the kernel removes them after it, up to two seconds late.
 func Accept(addrs []netip.Addr, life time.Duration) error {
-	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1, Name: "lo"}}
-	present, err := netlink.AddrList(lo, netlink.FAMILY_V4)
+	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: loopbackIndex, Name: "lo"}}
+	present, err := netlink.AddrList(lo, netlink.FAMILY_ALL)
 	for _, a := range present {
-		if err == nil && a.Label == virtualLabel && !slices.Contains(addrs, prefixOf(a.IPNet).Addr()) {
+		if err == nil && isVirtual(a) && !slices.Contains(addrs, prefixOf(a.IPNet).Addr()) {
 			if err = netlink.AddrDel(lo, &a); errors.Is(err, unix.EADDRNOTAVAIL) { // its life was over
 				err = nil
 			}
 		}
 	}
-	if err == nil && len(addrs) > 0 {
+	if err == nil && slices.ContainsFunc(addrs, netip.Addr.Is4) {
 		err = hideLoopback()
 	}
 	seconds := 0
@@ -50,8 +66,7 @@ func Accept(addrs []netip.Addr, life time.Duration) error {
 		if err == nil && (life > 0 || !slices.ContainsFunc(present, func(has netlink.Addr) bool {
 			return prefixOf(has.IPNet).Addr() == a && has.Flags&unix.IFA_F_PERMANENT != 0
 		})) {
-			err = netlink.AddrReplace(lo, &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(a, a.BitLen())),
-				Label: virtualLabel, Scope: unix.RT_SCOPE_HOST, ValidLft: seconds, PreferedLft: seconds})
+			err = netlink.AddrReplace(lo, virtualAddr(a, seconds))
 		}
 	}
 	if err != nil {
@@ -72,28 +87,28 @@ func hideLoopback() error {
 
 // Unused finds out, in 0.3 s, whether no machine on a link has an address as its own, this one included.
 func Unused(ctx context.Context, link *net.Interface, addr netip.Addr) error {
-	own, err := netlink.AddrList(nil, netlink.FAMILY_V4)
+	own, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return fmt.Errorf("address %s: %w", addr, err)
 	}
 	for _, a := range own {
-		if prefixOf(a.IPNet).Addr() == addr && a.Label != virtualLabel {
-			return fmt.Errorf("%s: this machine uses the address %s", a.Label, addr)
+		if prefixOf(a.IPNet).Addr() == addr && !isVirtual(a) {
+			return fmt.Errorf("%s: this machine uses the address %s", cmp.Or(a.Label, link.Name), addr)
 		}
 	}
 	return probe(ctx, link, link.HardwareAddr, addr)
 }
 
-// Responder answers ARP for an address on a link, in place of the kernel: so the answers end with the process, also
-// when that is only stopped.
+// Responder answers ARP or neighbor solicitations for an address on a link, in place of the kernel. The answers
+// therefore end when the process exits or is stopped.
 type Responder struct {
 	Link *net.Interface
 
-	addr  netip.Addr
-	may   func() bool
-	conn  *packet.Conn
-	rival atomic.Pointer[rival]
-	done  chan struct{}
+	addr   netip.Addr
+	may    func() bool
+	socket *neighborSocket
+	rival  atomic.Pointer[rival]
+	done   chan struct{}
 }
 
 // rival is another machine that claimed the address.
@@ -105,64 +120,51 @@ type rival struct {
 // Respond tells the neighbours that this machine has addr, and answers them from now on. It asks may before each
 // frame. The caller must close the Responder.
 func Respond(link *net.Interface, addr netip.Addr, may func() bool) (*Responder, error) {
-	conn, err := packet.Listen(link, packet.Raw, unix.ETH_P_ARP, nil)
+	socket, err := openNeighborSocket(link, link.HardwareAddr, addr)
 	if err != nil {
-		return nil, fmt.Errorf("%s: ARP: %w", link.Name, err)
+		return nil, err
 	}
-	r := &Responder{Link: link, addr: addr, may: may, conn: conn, done: make(chan struct{})}
+	r := &Responder{Link: link, addr: addr, may: may, socket: socket, done: make(chan struct{})}
 	go r.run()
 	return r, nil
 }
 
 func (r *Responder) run() {
 	defer close(r.done)
-	mac, buf := r.Link.HardwareAddr, make([]byte, 1514)
+	buffer := make([]byte, maxFrame)
 	for round := 0; ; round++ {
-		frame, pause := probeFrame(mac, r.addr), rivalTime
+		frame, pause := r.socket.probe(), rivalTime
 		if round < announcements {
-			frame, pause = announcement(mac, r.addr), announcePause
+			frame, pause = r.socket.announcement(), announcePause
 		}
 		r.send(frame)
-		if r.conn.SetReadDeadline(time.Now().Add(pause)) != nil {
+		if r.socket.conn.SetReadDeadline(time.Now().Add(pause)) != nil {
 			return // it was closed
 		}
-		for {
-			n, _, err := r.conn.ReadFrom(buf)
-			if errors.Is(err, unix.ENETDOWN) { // told once each time
-				continue
-			}
-			if err != nil {
-				break
-			}
-			r.hear(buf[:n])
-		}
+		r.answer(buffer)
 	}
 }
 
-// hear answers a frame that asks for the address.
-func (r *Responder) hear(frame []byte) {
-	const question, answer = 1, 2
-	mac, addr := r.Link.HardwareAddr, r.addr.AsSlice()
-	if len(frame) < frameARP || bytes.Equal(frame[22:28], mac) {
-		return
-	}
-	sender, from, to := frame[22:28], frame[28:32], frame[38:42]
-	switch {
-	case bytes.Equal(from, addr):
-		r.rival.Store(&rival{bytes.Clone(sender), time.Now()})
-	case binary.BigEndian.Uint16(frame[20:]) == question && bytes.Equal(to, addr):
-		reply := announcement(mac, r.addr)
-		copy(reply, sender)
-		binary.BigEndian.PutUint16(reply[20:], answer)
-		copy(reply[32:], frame[22:32])
-		r.send(reply)
+// answer handles frames until the socket's deadline passes or the socket is closed.
+func (r *Responder) answer(buffer []byte) {
+	for {
+		frame, kind, sender, err := r.socket.receive(buffer)
+		switch {
+		case errors.Is(err, unix.ENETDOWN): // reported once each time
+		case err != nil:
+			return
+		case kind == claiming:
+			r.rival.Store(&rival{sender, time.Now()})
+		default:
+			r.send(r.socket.answer(frame))
+		}
 	}
 }
 
 // send sends a frame, or loses it as a network would.
 func (r *Responder) send(frame []byte) {
 	if r.may() {
-		_, _ = r.conn.WriteTo(frame, &packet.Addr{HardwareAddr: frame[:6]})
+		_ = r.socket.send(frame)
 	}
 }
 
@@ -176,6 +178,6 @@ func (r *Responder) Rival() error {
 
 // Close ends the answers.
 func (r *Responder) Close() {
-	_ = r.conn.Close() // nothing waits to be written
+	r.socket.close()
 	<-r.done
 }

@@ -6,8 +6,8 @@
 // A TCP server that is removed from the table keeps its connections, with weight 0, as long as its node is alive,
 // because a program may close its listener and continue serving. A later Apply removes the server.
 //
-// The package has no goroutines. Kernel.mu is a leaf lock that guards all state. Only IPv4 is supported. The kernel
-// has one pair of sync daemons per network namespace, so no other program can use IPVS alongside this package.
+// The package has no goroutines. Kernel.mu is a leaf lock that guards all state. The kernel has one pair of sync
+// daemons per network namespace, so no other program can use IPVS alongside this package.
 //
 // The package must never remove a service that it did not create, or keep services on a node that is neither director
 // nor backup.
@@ -106,13 +106,20 @@ func (k *Kernel) adopt() error {
 	return nil
 }
 
+func (s service) family() ipvs.AddressFamily {
+	if s.vip.Is4() {
+		return ipvs.INET
+	}
+	return ipvs.INET6
+}
+
 func (s service) kernel() ipvs.Service {
-	return ipvs.Service{Family: ipvs.INET, Address: s.vip, Protocol: ipvs.Protocol(s.Proto), Port: s.Port,
-		Netmask: netmask.MaskFrom(32, 32), Scheduler: scheduler, Timeout: mark}
+	return ipvs.Service{Family: s.family(), Address: s.vip, Protocol: ipvs.Protocol(s.Proto), Port: s.Port,
+		Netmask: netmask.MaskFrom(s.vip.BitLen(), s.vip.BitLen()), Scheduler: scheduler, Timeout: mark}
 }
 
 func (s service) destination(addr netip.Addr, to server) ipvs.Destination {
-	return ipvs.Destination{Family: ipvs.INET, Address: addr, Port: s.Port, Weight: to.weight, FwdMethod: to.method}
+	return ipvs.Destination{Family: s.family(), Address: addr, Port: s.Port, Weight: to.weight, FwdMethod: to.method}
 }
 
 func (k *Kernel) destinations(s service) ([]ipvs.DestinationExtended, error) {
@@ -163,9 +170,11 @@ func (k *Kernel) set(s service, all []table.Server) (failed error) {
 		if k.role.Masquerade {
 			method, gets = ipvs.Masquerade, to.Addr
 		}
-		if !to.Addr.Is4() {
-			failed = fmt.Errorf("node %d has no IPv4 address", to.Node)
-		} else if !to.Bound.IsValid() || to.Bound == gets {
+		switch sameVersion := to.Addr.Is4() == s.vip.Is4(); {
+		case !sameVersion && !to.DualStack:
+			failed = fmt.Errorf("node %d has no address of that IP version on its interconnect or in that network",
+				to.Node)
+		case sameVersion && (!to.Bound.IsValid() || to.Bound == gets):
 			wanted[to.Addr] = server{to.Node, uint32(to.Weight), method}
 		}
 	}

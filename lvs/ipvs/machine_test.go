@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
 	"ssi/internal/netconf"
@@ -70,13 +71,14 @@ func (h *host) do(f func() error) {
 func (h *host) address(text string) {
 	a, err := netlink.ParseAddr(text)
 	testkit.Must(h.t, err)
+	a.Flags = unix.IFA_F_NODAD
 	h.do(func() error { return netlink.AddrAdd(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}, a) })
 }
 
 // serve answers each byte on port 80 with the number of the host, until the machine is off.
 func (h *host) serve() {
 	var l net.Listener
-	h.do(func() (err error) { l, err = net.Listen("tcp4", ":80"); return err })
+	h.do(func() (err error) { l, err = net.Listen("tcp", ":80"); return err })
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			go func() {
@@ -123,6 +125,74 @@ func TestForward(t *testing.T) {
 	bridge.Name = "br0"
 	testkit.Must(t, netlink.LinkAdd(bridge))
 	testkit.Must(t, netlink.LinkSetUp(bridge))
+	t.Run("IPv4", func(t *testing.T) { forwardIPv4(t, bridge) })
+	t.Run("IPv6", func(t *testing.T) { forwardIPv6(t, bridge) })
+}
+
+// forwardIPv6 checks direct routing, a failover with IPv6 sync messages, and masquerading.
+func forwardIPv6(t *testing.T, bridge netlink.Link) {
+	one, two, three, client := newHost(t, bridge, 11), newHost(t, bridge, 12), newHost(t, bridge, 13), newHost(t, bridge, 19)
+	vip, web := netip.MustParseAddr("fd00::50"), table.Service{Proto: table.TCP, Port: 80}
+	onlyIPv4 := three.Server
+	onlyIPv4.DualStack = true
+	for _, h := range []*host{one, two, three, client} {
+		h.Addr = netip.MustParseAddr("fd00::" + h.Node.String())
+		h.address(h.Addr.String() + "/64")
+		h.do(func() error { return netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}) })
+		if h != client {
+			h.serve()
+			h.do(func() error { return netconf.Accept([]netip.Addr{vip}, 0) })
+		}
+	}
+	dialer := net.Dialer{Timeout: testkit.Patience}
+	dial := func() (conn net.Conn) {
+		client.do(func() (err error) { conn, err = dialer.Dial("tcp", "[fd00::50]:80"); return err })
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	alive, role := func(id.Node) bool { return true }, Role{Link: "eth0", SyncID: 60, IPv6: true}
+	second := two.open(alive, role)
+	role.Directs = true
+	first := one.open(alive, role)
+	if first.Apply(vip, table.Table{web: {{Node: 13, Addr: onlyIPv4.Addr}}}) == nil {
+		t.Error("a node without an IPv6 address is not reported")
+	}
+	for _, k := range []*Kernel{first, second} {
+		testkit.Must(t, k.Apply(vip, table.Table{web: {onlyIPv4, three.Server}}))
+	}
+	voice := one.respond(vip)
+	conn := dial()
+	testkit.Eventually(t, "the backup knows the connection", func() bool {
+		return who(conn) == 13 && strings.Contains(two.file("ip_vs_conn"), "ESTABLISHED")
+	})
+	voice.Close()
+	one.do(func() error { return netconf.Accept(nil, 0) })
+	one.do(first.Close)
+	second = two.open(alive, role) // adopts the service
+	testkit.Must(t, second.Apply(vip, table.Table{web: {three.Server}}))
+	defer two.respond(vip).Close()
+	if who(conn) != 13 {
+		t.Fatalf("the connection after the failover:\n%s", two.file("ip_vs_conn"))
+	}
+
+	client.address("fd09::9/64")
+	two.address("fd09::2/64")
+	dialer.LocalAddr = &net.TCPAddr{IP: net.ParseIP("fd09::9")}
+	gateway := netip.MustParseAddr("fd00::51")
+	three.do(func() error { return netconf.Accept(nil, 0) })
+	three.do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: gateway.AsSlice()}) })
+	two.do(func() error { return netconf.Accept([]netip.Addr{vip, gateway}, time.Hour) })
+	two.do(func() error { return os.WriteFile("/proc/sys/net/ipv6/conf/all/forwarding", []byte("1"), 0) })
+	defer two.respond(gateway).Close()
+	role.Masquerade = true
+	two.do(func() error { return second.SetRole(role) })
+	testkit.Must(t, second.Apply(vip, table.Table{web: {three.Server}}))
+	if who(dial()) != 13 {
+		t.Errorf("masquerading:\n%s", two.file("ip_vs"))
+	}
+}
+
+func forwardIPv4(t *testing.T, bridge netlink.Link) {
 	one, two, three, client := newHost(t, bridge, 1), newHost(t, bridge, 2), newHost(t, bridge, 3), newHost(t, bridge, 9)
 	vip, web := netip.MustParseAddr("10.0.0.50"), table.Service{Proto: table.TCP, Port: 80}
 	for _, h := range []*host{one, two, three} {

@@ -3,6 +3,7 @@ package ipvs
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 
 	"github.com/mdlayher/genetlink"
@@ -15,13 +16,16 @@ const (
 	newDaemon, delDaemon = 9, 10 // IPVS_CMD_
 	attrDaemon           = 3     // IPVS_CMD_ATTR_DAEMON
 
-	attrState, attrLink, attrSyncID = 1, 2, 3 // IPVS_DAEMON_ATTR_
+	attrState, attrLink, attrSyncID, attrGroup6 = 1, 2, 3, 6 // IPVS_DAEMON_ATTR_
 
 	master, backup uint32 = 1, 2 // IP_VS_STATE_
 
 	// errNoSuch is the answer for a service or a daemon that is not there.
 	errNoSuch = unix.ESRCH
 )
+
+// syncGroup6 is the link-local counterpart of the kernel's default, 224.0.0.81.
+const syncGroup6 = "ff02::e000:51"
 
 const sysctls = "/proc/sys/net/ipv4/vs/"
 
@@ -34,6 +38,7 @@ type Role struct {
 	Masquerade bool // else direct routing
 	Link       string
 	SyncID     uint8 // tells the clusters of one Link apart
+	IPv6       bool  // Link has no IPv4 address, so the sync daemon needs an IPv6 group
 }
 
 // SetRole makes this node the director or a backup. Connections that it knows stay.
@@ -58,6 +63,9 @@ func (k *Kernel) SetRole(r Role) error {
 		e.Uint32(attrState, state)
 		e.String(attrLink, r.Link)
 		e.Uint32(attrSyncID, uint32(r.SyncID))
+		if r.IPv6 {
+			e.Bytes(attrGroup6, netip.MustParseAddr(syncGroup6).AsSlice())
+		}
 		return nil
 	}); err != nil {
 		return fmt.Errorf("IPVS: start the sync daemon on %s: %w", r.Link, err)

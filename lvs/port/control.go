@@ -121,11 +121,13 @@ func (s *Service) list(ctx context.Context, p api.PortListParams) (api.PortList,
 	}
 	shares, traffic := sharesOf(offers, s.c.Loads(ctx)), s.allTraffic(ctx)
 	for _, o := range offers {
+		listed := map[table.Service]bool{} // a node that serves both IP versions gets one line
 		for _, l := range o.listeners {
 			service := serviceOf(l)
-			if len(set) > 0 && !set.has(l.Proto, l.Port) {
+			if len(set) > 0 && !set.has(l.Proto, l.Port) || listed[service] {
 				continue
 			}
+			listed[service] = true
 			if len(l.Service) > 0 && len(list.Registered) < maxRules {
 				list.Registered = append(list.Registered, api.PortRule{Service: string(l.Service),
 					PortRange: api.PortRange{Proto: service.Proto.String(), First: service.Port, Last: service.Port},

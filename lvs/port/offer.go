@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -13,9 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"ssi/cluster"
 	"ssi/internal/rate"
-	"ssi/internal/retry"
 	"ssi/lvs/port/portpb"
 	"ssi/lvs/table"
 )
@@ -66,7 +63,7 @@ func (s *Service) offer(ctx context.Context) {
 		allowed  = rate.Bucket{Burst: offerBurst, Every: offerEvery}
 		mine     registered
 		revision uint64
-		own      netip.Addr
+		addrs    backendAddresses
 		want     []byte
 	)
 	for {
@@ -77,25 +74,30 @@ func (s *Service) offer(ctx context.Context) {
 		if len(sockets) > 0 && !s.c.Virtual() {
 			sockets = nil
 		}
-		if now != revision || !maps.EqualFunc(sockets, mine.sockets, slices.Equal) {
-			if !own.IsValid() {
-				if own = s.address(ctx); !own.IsValid() {
-					return
-				}
+		registrations := now != revision || !maps.EqualFunc(sockets, mine.sockets, slices.Equal)
+		if registrations && !addrs.own.IsValid() {
+			if addrs.own = s.address(ctx); !addrs.own.IsValid() {
+				return
 			}
+		}
+		if readdressed := addrs.own.IsValid() && addrs.update(s.c.Addresses()); registrations || readdressed {
 			all, _, err := readRules(view)
 			s.trouble("rules", err)
 			mine, revision = registered{all.of(c.Self()), sockets}, now
 			for p, t := range map[table.Proto]*task{table.TCP: &tcp, table.UDP: &udp} {
-				t.need(ctx, mine.has(p), func(ctx context.Context) {
-					defer s.note(func() { delete(s.listening, p) })
-					s.watch(ctx, p, own, func(l listeners) { s.note(func() { s.listening[p] = l }) })
-				})
+				if readdressed {
+					t.stop()
+				}
+				watched := addrs.all()
+				t.need(ctx, mine.has(p), func(ctx context.Context) { s.watchAll(ctx, p, watched) })
 			}
 			checks.need(ctx, slices.ContainsFunc(mine.rules, (*portpb.Rule).GetCheck), s.check)
-			want = s.describe(mine, own)
+			want = s.describe(mine, addrs)
 		}
 		var again <-chan time.Time
+		if addrs.needed {
+			again = time.After(addressInterval)
+		}
 		if have, _ := read(view, key); !bytes.Equal(have, want) {
 			if !allowed.Take(time.Now()) {
 				again = time.After(offerEvery)
@@ -108,7 +110,7 @@ func (s *Service) offer(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-s.noted:
-			want = s.describe(mine, own)
+			want = s.describe(mine, addrs)
 		case <-changed:
 		case <-rewritten:
 		case <-again:
@@ -116,22 +118,27 @@ func (s *Service) offer(ctx context.Context) {
 	}
 }
 
-// address is that of this node; none if ctx has ended. The membership may have a name in its place.
-func (s *Service) address(ctx context.Context) netip.Addr {
-	c := s.c.Cluster
-	if _, err := c.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err != nil { // it is a member
-		return netip.Addr{}
+// watchAll records the listeners of a protocol that are reachable at each address, until ctx ends.
+func (s *Service) watchAll(ctx context.Context, p table.Proto, addrs []netip.Addr) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, addr := range addrs {
+		wg.Go(func() {
+			defer s.note(func() {
+				if delete(s.listening[addr], p); len(s.listening[addr]) == 0 {
+					delete(s.listening, addr)
+				}
+			})
+			s.watch(ctx, p, addr, func(l listeners) {
+				s.note(func() {
+					if s.listening[addr] == nil {
+						s.listening[addr] = map[table.Proto]listeners{}
+					}
+					s.listening[addr][p] = l
+				})
+			})
+		})
 	}
-	for range retry.Until(ctx, retryTime, time.Minute) {
-		host, _, _ := net.SplitHostPort(c.Members().Load().Get(c.Self()).Info.Addr) // else nothing is found
-		addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-		if err == nil {
-			s.trouble("address", nil)
-			return slices.MinFunc(addrs, func(a, b netip.Addr) int { return a.Unmap().Compare(b.Unmap()) }).Unmap()
-		}
-		s.trouble("address", fmt.Errorf("cannot serve ports without this node's address: %w", err))
-	}
-	return netip.Addr{}
 }
 
 // note changes what the offer is made of.
@@ -146,37 +153,42 @@ func (s *Service) note(change func()) {
 }
 
 // describe is the offer, encoded; it is empty if nothing is served. It also says what is to be checked.
-func (s *Service) describe(mine registered, own netip.Addr) []byte {
-	s.mu.Lock()
-	listening, failing := maps.Clone(s.listening), s.failing
-	s.mu.Unlock()
-	terms := mine.served(listening, s.c.Cluster.Self(), sync.OnceValue(s.c.Units.Cgroups))
-	served := slices.SortedFunc(maps.Keys(terms), table.Service.Compare)
-	var excess error
-	if len(served) > maxListeners {
-		served = served[:maxListeners]
-		excess = fmt.Errorf("programs listen on more than %d registered ports; only the lowest are served",
-			maxListeners)
+func (s *Service) describe(mine registered, addrs backendAddresses) []byte {
+	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation()), Addr: addrs.own.AsSlice(),
+		OtherAddr: addrs.other.AsSlice()}
+	var (
+		checked []netip.AddrPort
+		excess  error
+		ports   = map[table.Service]bool{}
+		cgroups = sync.OnceValue(s.c.Units.Cgroups)
+	)
+	for _, addr := range addrs.all() {
+		s.mu.Lock()
+		listening, failing := maps.Clone(s.listening[addr]), s.failing
+		s.mu.Unlock()
+		terms := mine.served(listening, s.c.Cluster.Self(), cgroups)
+		served := slices.SortedFunc(maps.Keys(terms), table.Service.Compare)
+		if room := maxListeners / len(addrs.all()); len(served) > room {
+			served = served[:room]
+			excess = fmt.Errorf("programs listen on more than %d registered ports; only the lowest are served", room)
+		}
+		for _, service := range served {
+			r, bound := terms[service], listening[service.Proto][service.Port].bound
+			at := netip.AddrPortFrom(addr, service.Port)
+			check := r.check && (!bound.IsValid() || bound == addr) // a virtual address would lead to any server
+			if ports[service] = true; check {
+				checked = append(checked, at)
+			}
+			offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: uint32(service.Proto),
+				Port: uint32(service.Port), Bound: bound.AsSlice(), Weight: r.weight, Failing: check && failing[at],
+				Service: []byte(r.service), Other: addr != addrs.own})
+		}
 	}
 	s.trouble("listeners", excess)
-
-	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation()), Addr: own.AsSlice()}
-	var checked []netip.AddrPort
-	for _, service := range served {
-		r, bound := terms[service], listening[service.Proto][service.Port].bound
-		at := netip.AddrPortFrom(own, service.Port)
-		check := r.check && (!bound.IsValid() || bound == own) // a virtual address would lead to any server
-		if check {
-			checked = append(checked, at)
-		}
-		offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: uint32(service.Proto),
-			Port: uint32(service.Port), Bound: bound.AsSlice(), Weight: r.weight, Failing: check && failing[at],
-			Service: []byte(r.service)})
-	}
 	s.mu.Lock()
-	s.checked, s.served = checked, len(served)
+	s.checked, s.served = checked, len(ports)
 	s.mu.Unlock()
-	if len(served) == 0 {
+	if len(ports) == 0 {
 		return nil
 	}
 	value, _ := proto.Marshal(offer) // it has no text, which alone can be invalid

@@ -34,7 +34,9 @@ type Config struct {
 	Directs func() bool
 	// Virtual reports whether the cluster has a virtual address. Only then Units register ports.
 	Virtual func() bool
-	Units   Units
+	// Addresses returns the virtual addresses.
+	Addresses func() []netip.Addr
+	Units     Units
 }
 
 // Service is this node's part. Any goroutine may call its methods.
@@ -45,7 +47,7 @@ type Service struct {
 	mu        sync.Mutex
 	table     table.Table
 	changed   chan struct{}
-	listening map[table.Proto]listeners
+	listening map[netip.Addr]map[table.Proto]listeners // by the address at which they are reached
 	checked   []netip.AddrPort
 	failing   map[netip.AddrPort]bool
 	served    int
@@ -55,7 +57,7 @@ type Service struct {
 // New must be called before the cluster runs.
 func New(c Config) *Service {
 	s := &Service{c: c, noted: make(chan struct{}, 1), changed: make(chan struct{}),
-		listening: map[table.Proto]listeners{}, troubles: map[string]string{}}
+		listening: map[netip.Addr]map[table.Proto]listeners{}, troubles: map[string]string{}}
 	c.Cluster.Transport().Handle(trafficMethod, ics.Unary(s.traffic))
 	return s
 }
@@ -119,8 +121,8 @@ func (s *Service) publish(t table.Table) {
 // offer is that of a node that lives.
 type offer struct {
 	member.Node
-	addr      netip.Addr
-	listeners []*portpb.Listener
+	addr, other netip.Addr
+	listeners   []*portpb.Listener
 }
 
 // living are the offers that count, by the numbers of their nodes.
@@ -135,7 +137,8 @@ func living(entries []*registry.Entry, members *member.View) (all []offer) {
 			continue
 		}
 		if addr, ok := netip.AddrFromSlice(o.Addr); ok && id.Incarnation(o.Incarnation) == n.Incarnation {
-			all = append(all, offer{n, addr, o.Listeners})
+			other, _ := netip.AddrFromSlice(o.OtherAddr)
+			all = append(all, offer{n, addr, other, o.Listeners})
 		}
 	}
 	return all
@@ -146,8 +149,12 @@ func tableOf(offers []offer, shares map[id.Node]int) table.Table {
 	for _, o := range offers {
 		for _, l := range o.listeners {
 			bound, _ := netip.AddrFromSlice(l.Bound)
-			t[serviceOf(l)] = append(t[serviceOf(l)],
-				table.Server{Node: o.Node.Node, Addr: o.addr, Bound: bound, Weight: o.weight(l, shares)})
+			server := table.Server{Node: o.Node.Node, Addr: o.addr, Bound: bound, Weight: o.weight(l, shares),
+				DualStack: o.other.IsValid()}
+			if l.Other {
+				server.Addr = o.other
+			}
+			t[serviceOf(l)] = append(t[serviceOf(l)], server)
 		}
 	}
 	return t

@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"ssi/internal/id"
 )
@@ -52,11 +53,27 @@ type Server struct {
 	Weight int        // its share of new connections; with 0 it gets none, and keeps those that it has
 	// Bound is set if the listener has one address only: Addr, or a virtual one. Else it has all of the node.
 	Bound netip.Addr
+	// DualStack is set if the node offers an address of each IP version. It is then listed once for each version that
+	// its listeners accept.
+	DualStack bool
 }
 
 // Table has the servers of each service that has any, in the order of their nodes. Nobody changes one that was
 // handed on.
 type Table map[Service][]Server
+
+// For returns t without the servers that another entry of the same node replaces for the IP version of vip.
+func (t Table) For(vip netip.Addr) Table {
+	matching := make(Table, len(t))
+	for service, servers := range t {
+		matching[service] = slices.DeleteFunc(slices.Clone(servers), func(s Server) bool {
+			return s.Addr.Is4() != vip.Is4() && slices.ContainsFunc(servers, func(other Server) bool {
+				return other.Node == s.Node && other.Addr.Is4() == vip.Is4()
+			})
+		})
+	}
+	return matching
+}
 
 // Traffic is what a forwarder has passed to one server. In is from the clients. The rates are for a second.
 type Traffic struct {

@@ -157,7 +157,8 @@ type Offer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Incarnation   uint64                 `protobuf:"varint,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Listeners     []*Listener            `protobuf:"bytes,2,rep,name=listeners,proto3" json:"listeners,omitempty"`
-	Addr          []byte                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"` // of the node
+	Addr          []byte                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"`                            // of the node
+	OtherAddr     []byte                 `protobuf:"bytes,4,opt,name=other_addr,json=otherAddr,proto3" json:"other_addr,omitempty"` // of the other IP version; empty unless a virtual address has that version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +214,13 @@ func (x *Offer) GetAddr() []byte {
 	return nil
 }
 
+func (x *Offer) GetOtherAddr() []byte {
+	if x != nil {
+		return x.OtherAddr
+	}
+	return nil
+}
+
 type Listener struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Proto         uint32                 `protobuf:"varint,1,opt,name=proto,proto3" json:"proto,omitempty"`
@@ -221,6 +229,7 @@ type Listener struct {
 	Weight        uint32                 `protobuf:"varint,4,opt,name=weight,proto3" json:"weight,omitempty"`
 	Failing       bool                   `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
 	Service       []byte                 `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"` // that has registered the port by itself; empty: a rule has
+	Other         bool                   `protobuf:"varint,7,opt,name=other,proto3" json:"other,omitempty"`    // it is reached at other_addr; a dual-stack listener is listed for both addresses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -295,6 +304,13 @@ func (x *Listener) GetService() []byte {
 		return x.Service
 	}
 	return nil
+}
+
+func (x *Listener) GetOther() bool {
+	if x != nil {
+		return x.Other
+	}
+	return false
 }
 
 type TrafficRequest struct {
@@ -506,18 +522,21 @@ const file_lvs_port_portpb_port_proto_rawDesc = "" +
 	"\x05first\x18\x03 \x01(\rR\x05first\x12\x12\n" +
 	"\x04last\x18\x04 \x01(\rR\x04last\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\x06 \x01(\bR\x05check\"n\n" +
+	"\x05check\x18\x06 \x01(\bR\x05check\"\x8d\x01\n" +
 	"\x05Offer\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12/\n" +
 	"\tlisteners\x18\x02 \x03(\v2\x11.ssi.lvs.ListenerR\tlisteners\x12\x12\n" +
-	"\x04addr\x18\x03 \x01(\fR\x04addr\"\x96\x01\n" +
+	"\x04addr\x18\x03 \x01(\fR\x04addr\x12\x1d\n" +
+	"\n" +
+	"other_addr\x18\x04 \x01(\fR\totherAddr\"\xac\x01\n" +
 	"\bListener\x12\x14\n" +
 	"\x05proto\x18\x01 \x01(\rR\x05proto\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
 	"\x05bound\x18\x03 \x01(\fR\x05bound\x12\x16\n" +
 	"\x06weight\x18\x04 \x01(\rR\x06weight\x12\x18\n" +
 	"\afailing\x18\x05 \x01(\bR\afailing\x12\x18\n" +
-	"\aservice\x18\x06 \x01(\fR\aservice\"\x10\n" +
+	"\aservice\x18\x06 \x01(\fR\aservice\x12\x14\n" +
+	"\x05other\x18\a \x01(\bR\x05other\"\x10\n" +
 	"\x0eTrafficRequest\":\n" +
 	"\fTrafficReply\x12*\n" +
 	"\atraffic\x18\x01 \x03(\v2\x10.ssi.lvs.TrafficR\atraffic\"\xfe\x01\n" +
