@@ -118,7 +118,7 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 			if err := Install(cmd.Context(), o); err != nil || o.DryRun {
 				return err
 			}
-			updatePAM(cmd.Context(), env, o.Root)
+			enablePAM(cmd.Context(), env, o.Root)
 			_, err = fmt.Fprintln(env.Out,
 				"Choose the boot entry ssi at the next boot; `ssi uninstall` reverts all changes.")
 			return err

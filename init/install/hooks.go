@@ -32,7 +32,7 @@ func installHooks(ctx context.Context, env Env, root string) error {
 	}); err != nil {
 		return fmt.Errorf("install into %s: %w", root, err)
 	}
-	updatePAM(ctx, env, root)
+	enablePAM(ctx, env, root)
 	return nil
 }
 
@@ -44,21 +44,34 @@ func hookMode(name string) fs.FileMode {
 	return 0o644
 }
 
+// pamUpdater is the program with which Debian applies PAM profiles.
+const pamUpdater = "/usr/sbin/pam-auth-update"
+
+// enablePAM is updatePAM for an installation. On a system that has PAM but no profiles, it says what to add by hand.
+func enablePAM(ctx context.Context, env Env, root string) {
+	_, noPAM := os.Stat(filepath.Join(root, "etc/pam.d"))
+	if _, noUpdater := os.Stat(filepath.Join(root, pamUpdater)); noUpdater != nil && noPAM == nil {
+		fmt.Fprintln(env.Err, "This system has no pam-auth-update, so logins will not see the cluster. "+
+			"Add this line to /etc/pam.d/sshd and /etc/pam.d/login: "+
+			"session optional pam_exec.so quiet stdout type=open_session /sbin/ssi pam")
+	}
+	updatePAM(ctx, env, root)
+}
+
 // updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People
 // log in either way.
 func updatePAM(ctx context.Context, env Env, root string) {
-	const program = "/usr/sbin/pam-auth-update"
-	if _, err := os.Stat(filepath.Join(root, program)); err != nil {
+	if _, err := os.Stat(filepath.Join(root, pamUpdater)); err != nil {
 		return
 	}
 	if root != "/" {
 		fmt.Fprintln(env.Out, "Run `pam-auth-update --package` in that system: ssh logins need it to see the cluster.")
 		return
 	}
-	cmd := exec.CommandContext(ctx, program, "--package")
+	cmd := exec.CommandContext(ctx, pamUpdater, "--package")
 	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: ssh logins need it to see the cluster\n",
-			program, err, out)
+			pamUpdater, err, out)
 	}
 }
