@@ -26,8 +26,8 @@ func newUpgrade(env *Env) *cobra.Command {
 		Long: `upgrade replaces ssi on all nodes, one at a time, while processes keep running. It
 accepts an ssi binary, a .deb or a .tar.gz. Run it as root on any node.
 
-With --key, or a key in ` + upgradeKey + `, FILE.minisig must be a
-signature made with that key. Otherwise the file's checksum must match --sha256,
+With --key, or a key in ` + upgradeKey + `, FILE.minisig or --signature must be
+a signature made with that key. Otherwise the file's checksum must match --sha256,
 FILE.sha256, or SHA256SUMS in the same directory.
 
 First, every node receives the binary and tests it with its ssi.toml. Each node
@@ -46,6 +46,9 @@ postponed; ssi doctor --cluster lists such daemons.`,
 			}
 			if _, err := os.Lstat(upgradeKey); !errors.Is(err, fs.ErrNotExist) && source.Key == "" {
 				source.Key = upgradeKey
+			}
+			if source.Signature != "" && source.Key == "" {
+				return Usagef("--signature needs a public key: use --key, or install %s", upgradeKey)
 			}
 			if r.says = env.Stdout; cmd.Flags().Changed("json") {
 				r.says = env.Stderr
@@ -67,6 +70,7 @@ postponed; ssi doctor --cluster lists such daemons.`,
 	f := cmd.Flags()
 	f.StringVar(&source.SHA256, "sha256", "", "expected SHA-256 `SUM` of the file")
 	f.StringVar(&source.Key, "key", "", "verify the signature with the minisign public key in `FILE`")
+	f.StringVar(&source.Signature, "signature", "", "read the signature from this `FILE` or URL")
 	f.StringSliceVar(&nodes, "node", nil, "upgrade only this `NODE`; may be repeated")
 	f.BoolVar(&r.drain, "drain", false, "move the processes and services of each node to others first")
 	f.BoolVarP(&r.dryRun, "dry-run", "n", false, "test the binary on the nodes without installing it")

@@ -37,21 +37,19 @@ const (
 
 // Source says where a release is, and what vouches for it.
 type Source struct {
-	Name     string    // a file or a URL
-	SHA256   string    // in hexadecimal; "": as NAME.sha256 or SHA256SUMS beside it says
-	Key      string    // file with the public key that has made NAME.minisig; "": none
-	Progress io.Writer // gets all that is read
-	Client   *http.Client
+	Name      string    // a file or a URL
+	SHA256    string    // in hexadecimal; "": as NAME.sha256 or SHA256SUMS beside it says
+	Key       string    // file with the public key that has made NAME.minisig; "": none
+	Signature string    // file or URL of the signature; "": NAME.minisig
+	Progress  io.Writer // gets all that is read
+	Client    *http.Client
 }
 
 // Program fetches, verifies and unpacks it.
 func (s Source) Program(ctx context.Context) ([]byte, error) {
-	at := &url.URL{Path: s.Name}
-	if strings.Contains(s.Name, "://") {
-		var err error
-		if at, err = url.Parse(s.Name); err != nil || at.Scheme != "http" && at.Scheme != "https" {
-			return nil, errors.New("not an http or https URL")
-		}
+	at, err := locate(s.Name)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTime)
 	defer cancel()
@@ -69,6 +67,18 @@ func (s Source) Program(ctx context.Context) ([]byte, error) {
 		return nil, fmt.Errorf("%s%s: %w", at.Host, at.Path, err) // without password and query
 	}
 	return b, nil
+}
+
+// locate parses a file name or URL. A file has no scheme.
+func locate(name string) (*url.URL, error) {
+	if !strings.Contains(name, "://") {
+		return &url.URL{Path: name}, nil
+	}
+	at, err := url.Parse(name)
+	if err != nil || at.Scheme != "http" && at.Scheme != "https" {
+		return nil, errors.New("not an http or https URL")
+	}
+	return at, nil
 }
 
 func (s Source) read(ctx context.Context, at url.URL, limit int64) ([]byte, error) {
@@ -115,10 +125,17 @@ func readAll(r io.Reader, limit int64) ([]byte, error) {
 	return b, err
 }
 
-// text reads another file of the same server.
+// text reads another file of the same server. The query may be a token for all its files, or the signature of a
+// presigned URL, which is valid for one path only. A request that fails with it is therefore repeated without it.
 func (s Source) text(ctx context.Context, at url.URL, file string) (string, error) {
 	at.Path = file
 	b, err := s.read(ctx, at, maxText)
+	if err != nil && at.RawQuery != "" {
+		at.RawQuery = ""
+		if public, failed := s.read(ctx, at, maxText); failed == nil {
+			b, err = public, nil
+		}
+	}
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", file, err)
 	}
@@ -134,8 +151,14 @@ func (s Source) checkSignature(ctx context.Context, at url.URL, b []byte) error 
 	} else if key.UnmarshalText([]byte(text)) != nil {
 		return fmt.Errorf("%s is not a minisign public key", s.Key)
 	}
-	if text, err = s.text(ctx, at, at.Path+".minisig"); err != nil {
-		return fmt.Errorf("a signature by %s is required: %w", s.Key, err)
+	signature := &at
+	if signature.Path += ".minisig"; s.Signature != "" {
+		if signature, err = locate(s.Signature); err != nil {
+			return fmt.Errorf("--signature: %w", err)
+		}
+	}
+	if text, err = s.text(ctx, *signature, signature.Path); err != nil {
+		return fmt.Errorf("a signature by %s is required: %w; use --signature if it is elsewhere", s.Key, err)
 	} else if !minisign.Verify(key, b, []byte(text)) {
 		return fmt.Errorf("the file was not signed by %s, or was modified after signing", s.Key)
 	}

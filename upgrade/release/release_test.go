@@ -41,12 +41,25 @@ func TestProgram(t *testing.T) {
 	defer secure.Close()
 	files.Handle("/", http.FileServer(http.Dir(".")))
 	files.Handle("/moved", http.RedirectHandler(plain.URL+"/ssi", http.StatusFound))
+	files.HandleFunc("/signed/{name}", func(w http.ResponseWriter, r *http.Request) { // as S3 treats presigned URLs
+		if name := r.PathValue("name"); r.URL.RawQuery == "hush="+name || r.URL.RawQuery == "" && name == "SHA256SUMS" {
+			http.ServeFile(w, r, name)
+		} else {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	})
+	signed := func(name string) string { return secure.URL + "/signed/" + name + "?hush=" + name }
 	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(program)))
 	for s, refusal := range map[Source]string{
 		{Name: "ssi"}: "", {Name: "xz.deb"}: "", {Name: "gzip.deb"}: "", {Name: "zstd.deb"}: "", {Name: "none.deb"}: "",
 		{Name: "ssi (1).tgz"}: "", {Name: "bare"}: "", {Name: "tag"}: "", {Name: "binary"}: "", {Name: "windows"}: "",
 		{Name: "unlisted", SHA256: sum}: "", {Name: "unlisted", Key: "crlf.pub"}: "", {Name: secure.URL + "/xz.deb?a=b"}: "",
 		{Name: plain.URL + "/unlisted", Key: "our.pub"}: "", {Name: plain.URL + "/ssi", SHA256: sum}: "",
+		{Name: signed("ssi")}: "", {Name: signed("unlisted"), Key: "our.pub", Signature: "unlisted.minisig"}: "",
+		{Name: signed("unlisted"), Key: "our.pub", Signature: signed("unlisted.minisig")}: "",
+
+		{Name: signed("unlisted"), Key: "our.pub"}:                    "use --signature",
+		{Name: "page", Key: "our.pub", Signature: "unlisted.minisig"}: "was not signed by",
 
 		{Name: "unlisted"}:                         "cannot verify the file",
 		{Name: plain.URL + "/ssi"}:                 "cannot verify the file",
