@@ -44,6 +44,7 @@ func TestRotateCA(t *testing.T) {
 	}
 	testkit.Must(t, c.StartNode(c.Context(), 3))
 	c.WaitState(1, 3, api.Up)
+	c.WaitOutput(3, "ls /srv/d", "rotated") // a node is UP before it has the shared root
 	c.Expect(nil, "onnode 3 cat /dev/shm/before /srv/d/rotated", "^shared\n$")
 	testkit.Eventually(t, "node 3 to switch", func() bool { return ca(3) == ca(1) })
 	c.Script(3, "echo later >/dev/shm/after")
