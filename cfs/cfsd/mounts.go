@@ -114,11 +114,13 @@ func (d *daemon) startServer(m Mount) error {
 		}
 		config.Boot = fmt.Sprint(boot, " ", st.Mnt_id)
 	}
+	ctx, stop := context.WithCancel(context.Background())
+	config.Replicate = d.replicator(ctx, m)
 	s, err := server.Open(config)
 	if err != nil {
+		stop()
 		return fmt.Errorf("serve %s: %w", m.Dir, err)
 	}
-	ctx, stop := context.WithCancel(context.Background())
 	e := &export{server: s, stop: stop, done: make(chan struct{}), conns: connections{open: map[net.Conn]bool{}},
 		turn: make(chan struct{}, 1)}
 	e.turn <- struct{}{}

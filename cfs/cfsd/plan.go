@@ -59,6 +59,8 @@ type Plan struct {
 	// Confirmed is the latest incarnation of this node in which the registry confirmed that it still has all the
 	// reserved disks that it serves. Earlier releases leave it 0.
 	Confirmed id.Incarnation `json:"confirmed,omitempty"`
+	// Marks says that the node daemon calls WriteMark. Earlier releases do not.
+	Marks bool `json:"marks,omitempty"`
 }
 
 // Node is one of the cluster.

@@ -3,11 +3,9 @@ package cfsd
 import (
 	"cmp"
 	"context"
-	"os"
 	"path/filepath"
 	"time"
 
-	"ssi/cfs/drbd"
 	"ssi/cfs/internal/stall"
 )
 
@@ -23,7 +21,7 @@ func (d *daemon) watchDisk(m Mount, e *export, ended <-chan struct{}) {
 	stall.Watch(context.Background(), ended, func() stall.Sample {
 		s := stall.Read(cmp.Or(stall.Number(link), m.Dev)) // Btrfs has an anonymous Dev
 		if now, _ := d.current().Mount(m.Name()); now.Shared.Mirrored() {
-			s.Busy = s.Busy || suspended(link)
+			s.Busy = s.Busy || suspended(m)
 		} else if now.Shared.Reserved() {
 			s.Probe = link
 		}
@@ -31,14 +29,9 @@ func (d *daemon) watchDisk(m Mount, e *export, ended <-chan struct{}) {
 	}, func(silent time.Duration) { e.silent.Store(int64(silent)) })
 }
 
-// suspended reports whether link refers to a suspended DRBD device, whose new requests do not count as in flight.
-func suspended(link string) bool {
-	path, _ := os.Readlink(link)
-	all, _ := drbd.States() // the node daemon reports errors
-	for device, s := range all {
-		if device.Path() == path {
-			return s.Suspended
-		}
-	}
-	return false
+// suspended reports whether a disk is a suspended DRBD device, whose new requests do not count as in flight.
+func suspended(m Mount) bool {
+	device, found := mirrorDevice(m)
+	s, _ := device.State() // the node daemon reports errors
+	return found && s.Suspended
 }

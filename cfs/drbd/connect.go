@@ -1,6 +1,7 @@
 package drbd
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
@@ -38,7 +39,11 @@ const (
 
 // Connect has a device that is StandAlone look for its peer from now on, which must know the same secret, of less than
 // 64 bytes. The two listen until they have met. If they refuse each other, they are StandAlone again.
-func (d Device) Connect(own, peer netip.AddrPort, secret string) error {
+func (d Device) Connect(ctx context.Context, own, peer netip.AddrPort, secret string) error {
+	// Set here, because an earlier version may have attached the disk.
+	if err := setup(ctx, []string{"disk-options", d.minor(), minResyncRate}); err != nil {
+		return err
+	}
 	attrs := netlink.NewAttributeEncoder()
 	attrs.Nested(attrContext, func(a *netlink.AttributeEncoder) error {
 		a.String(attrResource, d.resource())

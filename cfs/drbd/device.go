@@ -27,6 +27,9 @@ const (
 const (
 	commandTime = time.Minute
 	fencing     = "--fencing=resource-and-stonith"
+	// minResyncRate is all that a resync gets while the device is in use (drbd_rs_c_min_rate_throttle in
+	// drivers/block/drbd/drbd_receiver.c): 9 hours for a terabyte, and a quarter of a hard disk or of gigabit Ethernet.
+	minResyncRate = "--c-min-rate=32M"
 
 	// helper is what the kernel runs in place of drbdadm. That there is no such program, it takes for status 0.
 	helper     = "/nonexistent/ssi"
@@ -41,6 +44,13 @@ type Device int
 
 // Path is where it is.
 func (d Device) Path() string { return "/dev/drbd" + d.minor() }
+
+// ParsePath is the inverse of Path.
+func ParsePath(path string) (Device, bool) {
+	minor, found := strings.CutPrefix(path, "/dev/drbd")
+	n, err := strconv.Atoi(minor)
+	return Device(n), found && err == nil
+}
 
 func (d Device) minor() string    { return strconv.Itoa(int(d)) }
 func (d Device) resource() string { return "ssi" + d.minor() }
@@ -123,7 +133,7 @@ func (d Device) Up(ctx context.Context, disk string, size int64, trusted bool) e
 		return err
 	}
 	attach := []string{"attach", d.minor(), disk, disk, "internal", fmt.Sprintf("--size=%ds", size/512),
-		"--on-io-error=detach", "--c-fill-target=512K", "--c-min-rate=1M", "--c-max-rate=1G"}
+		"--on-io-error=detach", "--c-fill-target=512K", "--c-max-rate=1G"}
 	if !trusted {
 		attach = append(attach, fencing)
 	}

@@ -8,6 +8,6 @@
 // Commands use drbdsetup(8) and drbdmeta(8). Connect is the exception, because drbdsetup takes the secret as an
 // argument, which every user could read. All state is in the kernel and on the disk, and outlives the caller.
 //
-// The package has no goroutines or locks. A Device is not safe for concurrent use. Each command times out after
-// commandTime.
+// The package has no goroutines. Barrier.mu is held across disk I/O. A Device is not safe for concurrent use. Each
+// command times out after commandTime.
 package drbd

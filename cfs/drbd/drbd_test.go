@@ -12,14 +12,15 @@ const procDRBD = `version: 8.4.11 (api:1/proto:86-101)
     ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:10 pe:0 ua:0 ap:0 ep:1 wo:f oos:0
 
 100: cs:SyncTarget ro:Secondary/Primary ds:Inconsistent/UpToDate C r----s
-    ns:0 nr:8 dw:8 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:2048
+    ns:0 nr:8 dw:8 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:d oos:2048
 	[=>..................] sync'ed: 12.5% (2048/2056)K
 `
 
 func TestStates(t *testing.T) {
 	want := map[Device]State{
-		2:   {Connection: StandAlone, Primary: true, Disk: UpToDate, PeerDisk: "DUnknown", Suspended: true, DiskInUse: true},
-		100: {Connection: "SyncTarget", PeerPrimary: true, Disk: "Inconsistent", PeerDisk: UpToDate, OutOfSync: 2 << 20},
+		2: {Connection: StandAlone, Primary: true, Disk: UpToDate, PeerDisk: "DUnknown", Suspended: true, DiskInUse: true},
+		100: {Connection: "SyncTarget", PeerPrimary: true, Disk: "Inconsistent", PeerDisk: UpToDate, OutOfSync: 2 << 20,
+			FlushFailed: true},
 	}
 	if got := parseStates(procDRBD); !maps.Equal(got, want) {
 		t.Errorf("%+v", got)

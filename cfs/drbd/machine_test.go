@@ -50,8 +50,8 @@ func TestMachine(t *testing.T) {
 	})
 	join := func() {
 		t.Helper()
-		must(a.Connect(at(a), at(b), "secret"))
-		must(b.Connect(at(b), at(a), "secret"))
+		must(a.Connect(ctx, at(a), at(b), "secret"))
+		must(b.Connect(ctx, at(b), at(a), "secret"))
 		await(b, "the target is in sync", State.InSync)
 		await(a, "the source has all acknowledgements", func(s State) bool { return s.OutOfSync == 0 })
 		must(b.ResendState(ctx))
@@ -84,8 +84,8 @@ func TestMachine(t *testing.T) {
 		must(d.Up(ctx, disk(d), size, d == a))
 	}
 	must(a.PromoteAlone(ctx))
-	must(a.Connect(at(a), at(b), "secret"))
-	must(b.Connect(at(b), at(a), "wrong"))
+	must(a.Connect(ctx, at(a), at(b), "secret"))
+	must(b.Connect(ctx, at(b), at(a), "wrong"))
 	await(a, "a wrong secret is refused", func(s State) bool { o, _ := b.State(); return s.Connection == StandAlone || o.Connection == StandAlone })
 	must(a.Disconnect(ctx))
 	must(b.Disconnect(ctx))
@@ -129,5 +129,5 @@ func TestMachine(t *testing.T) {
 	must(b.Leave(ctx))
 	must(write(a, "after a farewell"))
 	must(b.Up(ctx, disk(b), size, true))
-	await(b, "a leg that has left knows that it is outdated", func(s State) bool { return s.Disk == "Outdated" })
+	await(b, "a leg that has left knows that it is outdated", func(s State) bool { return s.Disk == Outdated })
 }

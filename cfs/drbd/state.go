@@ -16,6 +16,7 @@ const (
 
 	Diskless = "Diskless"
 	Failed   = "Failed" // and about to be Diskless
+	Outdated = "Outdated"
 	UpToDate = "UpToDate"
 )
 
@@ -27,6 +28,7 @@ type State struct {
 	Suspended            bool
 	ResyncPaused         bool  // by this side, and the peer is connected
 	DiskInUse            bool  // requests for the disk are queued or in flight
+	FlushFailed          bool  // a flush of the disk's cache has failed, and DRBD has stopped flushing it
 	OutOfSync            int64 // bytes
 }
 
@@ -84,6 +86,7 @@ func parseStates(text string) map[Device]State {
 		s.Disk, s.PeerDisk, _ = strings.Cut(strings.TrimPrefix(words[2], "ds:"), "/")
 		_, local, counted := strings.Cut(lines[i+1], " lo:")
 		s.DiskInUse = counted && !strings.HasPrefix(local, "0 ")
+		s.FlushFailed = strings.Contains(lines[i+1], " wo:d ")
 		_, behind, _ := strings.Cut(lines[i+1], " oos:")
 		kib, _ := strconv.ParseInt(behind, 10, 54) // it is only shown
 		s.OutOfSync = kib << 10

@@ -10,7 +10,8 @@
 //     restarted peer.
 //
 // DRBD continues on its own in two cases, which the next step records: a disk fails, or a secondary marks its own disk
-// outdated while shutting down. In both cases the disk is not UpToDate and so is not promoted.
+// outdated while shutting down. In both cases the disk is not UpToDate and so is not promoted. A failed disk may work
+// again after a power cut, so the file server acknowledges nothing until the failure is recorded; see Replicated.
 //
 // A leg whose disk hangs sends no commands to DRBD. Abandon marks it as failed, and the peer then disconnects and
 // continues by the rules above. The leg clears the mark when its disk responds.

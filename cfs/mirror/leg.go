@@ -40,6 +40,10 @@ type Machine interface {
 	// another write comes first.
 	Write(ctx context.Context, r Record) (revision uint64, err error)
 
+	// Mark returns what SetMark has stored since the machine booted.
+	Mark() Mark
+	SetMark(mark Mark) error
+
 	// Examine fails for a disk that is Empty and not blank, too.
 	Examine(disk string) (drbd.Disk, error)
 	Connect(ctx context.Context, peer id.Node) error
@@ -107,11 +111,6 @@ func (l *Leg) look(ctx context.Context) (err error) {
 	return l.checkDisk(ctx)
 }
 
-func (l *Leg) write(ctx context.Context) (err error) {
-	l.record.Revision, err = l.m.Write(ctx, l.record)
-	return err
-}
-
 // refuse begins a pause.
 func (l *Leg) refuse(why error) error {
 	l.refusal, l.until = why, l.m.Now().Add(againTime)
@@ -167,10 +166,12 @@ func (l *Leg) peerServes() bool { return l.m.Alive(l.peer.Node) && l.record.Good
 // detached is the step of a leg whose disk has failed. A primary goes on by that of its peer, until that takes over.
 func (l *Leg) detached(ctx context.Context) error {
 	why := l.refuse(fmt.Errorf("%s has failed; see `dmesg`", l.own.Device))
-	if l.record.Outdated == 0 {
-		l.record.Outdated = l.self
+	r, usesPeer := &l.record, l.state.Primary && l.state.PeerDisk == drbd.UpToDate
+	// The record may still name the peer, whose resync has just ended.
+	if r.Outdated == 0 || usesPeer && r.Primary == l.self && l.m.Mark() != OwnOutdated {
+		r.Outdated, r.Resync = l.self, 0
 		return errors.Join(why, l.write(ctx))
-	} else if l.state.Primary && l.state.PeerDisk == drbd.UpToDate {
+	} else if usesPeer {
 		return why
 	}
 	return errors.Join(why, l.down(ctx))
@@ -213,6 +214,8 @@ func (l *Leg) lead(ctx context.Context) error {
 	switch {
 	case s.Primary && (s.Suspended || r.Outdated == 0 && s.PeerDisk != drbd.UpToDate):
 		return l.goAlone(ctx, false)
+	case s.Primary && s.InSync() && !identical(s): // the peer has missed a write
+		return l.goAlone(ctx, false)
 	case s.Primary && l.peer.Failed && s.Connection != drbd.StandAlone: // see Abandon
 		return l.goAlone(ctx, false)
 	case place >= 0 && r.Table.Servers[1-place] != l.peer.Node:
@@ -221,7 +224,8 @@ func (l *Leg) lead(ctx context.Context) error {
 	case r.Outdated == 0:
 		return nil
 	case s.InSync():
-		r.Outdated, r.Resync = 0, 0
+		return l.recordInSync(ctx)
+	case s.Primary && l.m.Mark() != PeerOutdated: // the peer or an earlier daemon wrote the record
 		return l.writeGeneration(ctx)
 	case s.Connection != drbd.StandAlone:
 		return l.writeProgress(ctx)

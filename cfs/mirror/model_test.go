@@ -35,6 +35,21 @@ type node struct {
 	drbd  drbd.State
 	disk  drbd.Disk
 	write int // the last that the disk has
+	mark  Mark
+
+	broken        bool // its disk has failed, and may work again after a power cut
+	writeOfBroken int
+}
+
+func (n *node) Mark() Mark { return n.mark }
+
+func (n *node) SetMark(mark Mark) error { return n.act(func() error { n.mark = mark; return nil }) }
+
+// breakDisk fails the disk, and replaces it.
+func (n *node) breakDisk() {
+	n.broken, n.writeOfBroken = true, n.write
+	n.drbd.Disk, n.disk, n.write = drbd.Diskless, drbd.Disk{Room: minSize}, 0
+	n.other.newGeneration()
 }
 
 func (n *node) act(f func() error) error {
@@ -112,7 +127,7 @@ func (n *node) Examine(string) (drbd.Disk, error)          { return n.disk, n.pa
 func (n *node) Generation(context.Context) (uint64, error) { return n.disk.Generations[0], n.pause() }
 
 func (n *node) Create(_ context.Context, _ string, id uint64) error {
-	return n.do(func() { n.disk, n.write = drbd.Disk{Room: minSize, ID: id}, 0 })
+	return n.do(func() { n.disk, n.write, n.broken = drbd.Disk{Room: minSize, ID: id}, 0, false })
 }
 
 func (n *node) Up(_ context.Context, _ string, _ int64, trusted bool) error {
@@ -235,6 +250,10 @@ func (n *node) acknowledge() (done bool) {
 			n.t.Fatalf("seed %d: node %d goes on from write %d of %d: %+v", n.seed, o.self, o.write, before, n.last())
 		}
 		o.write, n.acknowledged, done = before+1, before+1, true
+	}
+	if done && Replicated(n.state(), n.mark) {
+		n.confirmed = n.acknowledged
+		n.checkConfirmed()
 	}
 	return done
 }

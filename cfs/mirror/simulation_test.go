@@ -15,18 +15,20 @@ import (
 
 // world is two nodes and the registry.
 type world struct {
-	t      *testing.T
-	seed   uint64
-	random *rand.Rand
-	faulty bool
-	hangs  bool // the faults include hung disks
-	clock  time.Time
-	log    []Record // by their revisions
-	late   []Record
-	nodes  [2]*node
+	t        *testing.T
+	seed     uint64
+	random   *rand.Rand
+	faulty   bool
+	hangs    bool // the faults include hung disks
+	relapses bool // and disks that fail at the end of their resync
+	clock    time.Time
+	log      []Record // by their revisions
+	late     []Record
+	nodes    [2]*node
 
 	tenure       uint32
-	acknowledged int
+	acknowledged int // the last write that DRBD has completed
+	confirmed    int // the last one that a server has reported as durable
 	changes      int // of the primary
 }
 
@@ -55,6 +57,7 @@ func (w *world) commit(r Record) bool {
 	}
 	r.Revision++
 	w.log = append(w.log, r)
+	w.checkConfirmed()
 	return true
 }
 
@@ -87,9 +90,9 @@ func (w *world) happen() {
 	if n.acknowledge(); n.acting || n.off {
 		return
 	}
-	if w.chance(20) && n.state().InSync() && w.last().Outdated == 0 && !n.other.acting && len(w.late) == 0 {
-		n.drbd.Disk, n.disk, n.write = drbd.Diskless, drbd.Disk{Room: minSize}, 0 // it fails, and is replaced
-		n.other.newGeneration()
+	quiet := w.last().Outdated == 0 && !n.other.acting && len(w.late) == 0
+	if n.state().InSync() && (quiet && w.chance(20) || w.relapses && w.last().Outdated == n.self && w.chance(10)) {
+		n.breakDisk()
 	}
 	if w.hangs && (w.chance(40) || n.hung && w.chance(5)) {
 		n.hung, n.noticed = !n.hung, true
@@ -100,6 +103,7 @@ func (w *world) happen() {
 		if p := recover(); p == (death{}) {
 			if n.leg = New(n.self, n); w.chance(2) { // with its machine
 				n.reset()
+				n.mark = NoMark
 			}
 		} else if p != nil {
 			panic(p)
@@ -146,7 +150,7 @@ func (w *world) whole() *node {
 	w.t.Helper()
 	w.run(150)
 	n := w.nodes[w.last().Primary-1]
-	if w.last().Health() != "in sync" || !n.state().InSync() || !n.acknowledge() {
+	if w.last().Health() != "in sync" || !n.state().InSync() || !n.acknowledge() || w.confirmed != w.acknowledged {
 		w.t.Fatalf("seed %d: %+v: the primary is %+v, %+v, %v; the other %+v, %+v, %v", w.seed, w.last(), n.drbd, n.disk,
 			n.leg.refusal, n.other.drbd, n.other.disk, n.other.leg.refusal)
 	}
@@ -155,7 +159,7 @@ func (w *world) whole() *node {
 
 func (n *node) powerOff() {
 	n.reset()
-	n.off, n.leg = true, New(n.self, n)
+	n.off, n.leg, n.mark = true, New(n.self, n), NoMark
 }
 
 // Whatever fails, dies or stands still, and whoever takes the mirror whenever, no write is lost that was acknowledged.
@@ -164,17 +168,20 @@ func TestSimulation(t *testing.T) {
 	changes, doubted := 0, 0
 	for seed := range uint64(5000) {
 		w := newWorld(t, seed)
-		w.faulty, w.hangs, w.last().Served = true, seed >= 3000, seed%4 != 0
+		w.faulty, w.hangs, w.relapses, w.last().Served = true, seed >= 2500 && seed < 4000, seed >= 4000, seed%4 != 0
 		w.run(200)
 		w.nodes[0].hung, w.nodes[1].hung = false, false
 		w.faulty, w.late, w.last().Served = false, nil, false
 		// A kernel that begins two generations while its daemon stands still forgets the one of the record. After a
 		// power cut its leg is taken for stale, and force must lose nothing.
-		if n := w.nodes[w.last().Primary-1]; !n.drbd.IsUp() && w.last().Outdated == n.other.self &&
-			!slices.Contains(n.disk.Generations[:], w.last().Generation) {
-			doubted++
-			w.run(20)
-			_ = n.take(true)
+		for _, n := range w.nodes {
+			if !n.drbd.IsUp() && w.last().Outdated == n.other.self && !slices.Contains(n.disk.Generations[:], w.last().Generation) {
+				if !w.relapses { // each of these begins a generation
+					doubted++
+				}
+				w.run(20)
+				_ = n.take(true)
+			}
 		}
 		n := w.whole()
 		n.powerOff()
@@ -183,7 +190,7 @@ func TestSimulation(t *testing.T) {
 		}
 		changes += w.changes
 	}
-	if changes < 12000 || doubted > 3 {
+	if changes < 12000 || doubted > 40 {
 		t.Errorf("the primary has changed %d times, and was doubted %d times", changes, doubted)
 	}
 }
@@ -269,6 +276,7 @@ func TestProgress(t *testing.T) {
 	w := newWorld(t, 0)
 	n := w.whole()
 	w.last().Outdated, n.drbd.Connection, n.drbd.OutOfSync = 2, drbd.SyncSource, minSize/4
+	n.mark = PeerOutdated
 	if err := n.leg.Step(t.Context()); err != nil || w.last().Health() != "resync of node 2 at 75%" {
 		t.Errorf("%v: %s", err, w.last().Health())
 	}

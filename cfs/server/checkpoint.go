@@ -64,7 +64,7 @@ func (s *Server) checkpoint() error {
 func (s *Server) syncfs() error {
 	s.mu.Unlock()
 	defer s.mu.Lock()
-	return unix.Syncfs(s.files.root)
+	return s.syncCopies(unix.Syncfs, s.files.root)
 }
 
 // changed notes that a node has an unstable change of a file.

@@ -112,7 +112,7 @@ func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
 func (s *Server) stabilize(fd int) error {
 	s.mu.Unlock()
 	defer s.mu.Lock()
-	return unix.Fsync(fd)
+	return s.syncCopies(unix.Fsync, fd)
 }
 
 func remove(dir int, name string) error {

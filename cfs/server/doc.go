@@ -11,6 +11,7 @@
 //	.cfs/orphans   unlinked files that may be open, and removed directories that a kernel may still reference
 //	.cfs/mapped    the sessions that may write through a mapping of a file that other nodes have open
 //	.cfs/failures  the lost changes that fsync(2) and syncfs(2) have yet to report, and the nodes that write
+//	.cfs/barrier   on a mirror, a block that is overwritten after each flush (Config.Replicate)
 //	.cfs/NODE      a session: its spare inodes, and a mark that records how far its changes have been applied
 //
 // A client retains each change until a checkpoint has written it to disk. A new server grants nothing until all

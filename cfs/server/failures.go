@@ -187,7 +187,7 @@ func (s *Server) flushFile(h rpc.Handle, flush func(fd int) error) error {
 	opened := false
 	err := s.files.with(h, false, func(f *file) error {
 		opened = opens(h)
-		return flush(f.fd)
+		return s.syncCopies(flush, f.fd)
 	})
 	s.mu.Lock()
 	delete(s.flushing, h)

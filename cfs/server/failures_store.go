@@ -192,7 +192,7 @@ func (s *Server) syncSlots() {
 	err := s.withFailureFile(unix.O_RDONLY, func(f *os.File) error {
 		s.mu.Unlock()
 		defer s.mu.Lock()
-		return unix.Fdatasync(int(f.Fd()))
+		return s.syncCopies(unix.Fdatasync, int(f.Fd()))
 	})
 	if s.noteSlotError(err); err != nil {
 		s.doubt(errno(err))

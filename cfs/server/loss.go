@@ -18,10 +18,27 @@ func (s *Server) doubt(e unix.Errno) {
 		err = unix.Fsync(s.state)
 	}
 	if err != nil && !errors.Is(err, unix.ENOSPC) {
-		s.lost.Store(true)
+		s.loseDisk(err)
+	}
+}
+
+func (s *Server) loseDisk(err error) {
+	if !s.lost.Swap(true) {
 		s.config.Log.Error("the disk is lost; clients wait for the next server", "op", "cfs", "export", s.config.Dir,
 			"err", err)
 	}
+}
+
+// syncCopies calls sync, such as unix.Fsync, and waits for the disk's copies. The caller does not hold Server.mu.
+func (s *Server) syncCopies(sync func(fd int) error, fd int) error {
+	if err := sync(fd); err != nil || s.config.Replicate == nil || s.state < 0 {
+		return err
+	}
+	err := s.config.Replicate(s.state)
+	if err != nil && !errors.Is(err, unix.ENOSPC) {
+		s.loseDisk(err)
+	}
+	return err
 }
 
 // ofDisk reports whether an error may come from a failed disk: blk_errors in block/blk-core.c, and what file systems

@@ -96,7 +96,7 @@ func (s *Server) markDirty(l *link, r *rpc.Request) {
 		return
 	}
 	s.background(l, r, func(*rpc.Reply) error {
-		err := unix.Fsync(s.mappings.dir)
+		err := s.syncCopies(unix.Fsync, s.mappings.dir)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		record.durable = err == nil

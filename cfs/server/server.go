@@ -41,7 +41,10 @@ type Config struct {
 	Checkpoints time.Duration
 	// Heirs reports whether another node would take over a disk that has failed here; nil: none would.
 	Heirs func() bool
-	Log   *slog.Logger
+	// Replicate, if set, is called after each flush, with the state directory. It returns when the flushed data is on
+	// every copy of the disk that another server could use. If it fails, this server falls silent; see doubt.
+	Replicate func(dir int) error
+	Log       *slog.Logger
 }
 
 // Server serves one export.

@@ -92,7 +92,7 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	}
 	s.writeMark(l.session)
 	if r.Flags&rpc.Resume == 0 {
-		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
+		s.unlocked(l, func(dir int) { _ = s.syncCopies(unix.Fsync, dir) }) // else it is evicted then
 	}
 	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features),
 		Attr: rpc.Attr{Ino: uint64(s.instance), Version: s.syncFailure}}
@@ -126,7 +126,7 @@ func (s *Server) disconnect(c *session) {
 // leave answers Leave, once no server would wait for the client.
 func (s *Server) leave(l *link, r *rpc.Request) {
 	_ = unix.Fremovexattr(l.dir, markAttr)
-	s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) })
+	s.unlocked(l, func(dir int) { _ = s.syncCopies(unix.Fsync, dir) })
 	s.answer(l, r, &rpc.Reply{}, nil)
 	s.mu.Unlock()
 	l.Flush()

@@ -36,7 +36,7 @@ func (s *Server) reserve(l *link, r *rpc.Request, reply *rpc.Reply) (err error) 
 			}
 			reply.Entries = append(reply.Entries, e)
 		}
-		err = unix.Fsync(dir)
+		err = s.syncCopies(unix.Fsync, dir)
 	})
 	l.reserving -= n
 	for i := 0; i < len(reply.Entries) && l.current(); i++ {

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -21,6 +19,7 @@ import (
 	"ssi/cfs/mirror"
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
@@ -31,7 +30,7 @@ func inside() vmtest.Inside {
 	return vmtest.Inside{Test: "TestMachineHungLeg", Modules: []string{"drbd", "loop", "ext4"}, Env: "SSI_TEST_LEGS"}
 }
 
-func TestMain(m *testing.M) { inside().Main(m, insideMultipath()) }
+func TestMain(m *testing.M) { inside().Main(m, insideMultipath(), insideDurable()) }
 
 // localLeg is a legMachine without a cluster or a cfs daemon. Both legs are in one kernel.
 type localLeg struct {
@@ -63,9 +62,9 @@ func (l localLeg) Write(_ context.Context, r mirror.Record) (uint64, error) {
 	return r.Revision, nil
 }
 
-func (l localLeg) Connect(_ context.Context, peer id.Node) error {
+func (l localLeg) Connect(ctx context.Context, peer id.Node) error {
 	at := func(n id.Node) netip.AddrPort { return netip.AddrPortFrom(netip.IPv6Loopback(), firstPort+uint16(n)) }
-	return l.Device.Connect(at(l.self), at(peer), "secret")
+	return l.Device.Connect(ctx, at(l.self), at(peer), "secret")
 }
 
 // start runs the leg and watches its disk until the test ends.
@@ -81,6 +80,17 @@ func (l localLeg) start(t *testing.T) {
 	go stall.Watch(ctx, ctx.Done(), func() stall.Sample { return l.sample(l.Backing()) }, func(silent time.Duration) {
 		if l.set.legs[l.Device-firstMinor].stalled.Store(silent >= stall.Threshold); l.Stalled() {
 			_ = mirror.Abandon(ctx, l.self, l) // the next check retries
+		}
+	})
+}
+
+func logDRBDOnFailure(t *testing.T) {
+	t.Cleanup(func() {
+		if t.Failed() {
+			state, _ := os.ReadFile("/proc/drbd")
+			messages := make([]byte, 4<<10)
+			n, _ := unix.Klogctl(unix.SYSLOG_ACTION_READ_ALL, messages)
+			t.Logf("%s\n%s", messages[:max(n, 0)], state)
 		}
 	})
 }
@@ -102,22 +112,8 @@ func TestMachineHungLeg(t *testing.T) {
 		})
 		return
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			state, _ := os.ReadFile("/proc/drbd")
-			messages := make([]byte, 4<<10)
-			n, _ := unix.Klogctl(unix.SYSLOG_ACTION_READ_ALL, messages)
-			t.Logf("%s\n%s", messages[:max(n, 0)], state)
-		}
-	})
-	run := func(program string, args ...string) string {
-		t.Helper()
-		out, err := exec.Command(program, args...).CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v: %s", program, err, out)
-		}
-		return strings.TrimSpace(string(out))
-	}
+	logDRBDOnFailure(t)
+	run := func(program string, args ...string) string { t.Helper(); return output(t, "", program, args...) }
 	loop := func(image string, size int64) string {
 		testkit.Must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
 		return run(losetup, "-f", "--show", image)
@@ -125,7 +121,8 @@ func TestMachineHungLeg(t *testing.T) {
 	testkit.Must(t, netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 	outer := loop("/dev/outer", 24<<20)
 	run(mkfs, "-qt", "ext4", outer)
-	testkit.Must(t, errors.Join(drbd.Prepare(), os.Mkdir("/images", 0o700), unix.Mount(outer, "/images", "ext4", 0, "")))
+	testkit.Must(t, errors.Join(drbd.Prepare(), os.MkdirAll(keeper.RunDir, 0o755), os.Mkdir("/images", 0o700),
+		unix.Mount(outer, "/images", "ext4", 0, "")))
 	table := api.Storage{Dir: "/d", Servers: []id.Node{1, 2}, Devices: []string{loop("/images/a", 10<<20), loop("/dev/b", 10<<20)}}
 	set, mu, record := &mirrorSet{}, &sync.Mutex{}, &mirror.Record{Mirror: mirror.First(table, firstMinor), Table: table}
 	a := localLeg{legMachine{set, firstMinor}, 1, mu, record}

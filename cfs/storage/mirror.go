@@ -213,6 +213,9 @@ func (ms *mirrorSet) runLeg(ctx context.Context, minor int) {
 		switch name := mirrorKey(minor); {
 		case err != nil && !errors.Is(err, mirror.ErrStalled): // watchDisk reports that
 			ms.problems.set(name, fmt.Errorf("the mirror of %s: %w", m.Dir, err), "ssi retries automatically")
+		case state.FlushFailed:
+			ms.problems.set(name, fmt.Errorf("the mirror of %s: this node's disk has failed to flush its cache, "+
+				"so it may lose writes in a power cut", m.Dir), "see `dmesg`, and replace the disk")
 		case m.Primary == ms.cluster.Self() && m.Outdated != 0:
 			ms.problems.set(name, fmt.Errorf("the mirror of %s has one good leg: %s", m.Dir, m.Health()),
 				"no other node can take it over until both legs are in sync")

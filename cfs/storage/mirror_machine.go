@@ -52,6 +52,10 @@ func (m legMachine) Write(ctx context.Context, r mirror.Record) (uint64, error) 
 	return m.set.catalog.Swap(ctx, mirrorKey(r.Minor), r.Revision, registry.PutOp(mirrorKey(r.Minor), b, 0))
 }
 
+func (m legMachine) Mark() mirror.Mark { return cfsd.ReadMark(m.Device) }
+
+func (m legMachine) SetMark(mark mirror.Mark) error { return cfsd.WriteMark(m.Device, mark) }
+
 // State returns an error if another program owns the device.
 func (m legMachine) State() (drbd.State, error) {
 	s, err := m.Device.State()
@@ -90,7 +94,7 @@ func (m legMachine) Connect(ctx context.Context, peer id.Node) error {
 	}
 	self, port := m.set.cluster.Self(), uint16(firstPort+m.Device-firstMinor)
 	// DRBD accepts a connection from any address, also from a node that has been replaced.
-	return m.Device.Connect(netip.AddrPortFrom(own, port), netip.AddrPortFrom(peerAddrs[0], port),
+	return m.Device.Connect(ctx, netip.AddrPortFrom(own, port), netip.AddrPortFrom(peerAddrs[0], port),
 		fmt.Sprintf("%s %d %d %d", secret.Value, port, min(self, peer), max(self, peer)))
 }
 

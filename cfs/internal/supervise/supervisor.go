@@ -80,7 +80,7 @@ func (sv *Supervisor) updateNodes(p *cfsd.Plan) {
 	if all, _, err := catalog.ReadMounts(sv.Cluster.Registry().Stale()); err == nil && !servesLostDisk(*p, all) {
 		p.Confirmed = members.Get(p.Self).Incarnation
 	}
-	p.Nodes = nil
+	p.Nodes, p.Marks = nil, true
 	for _, n := range members.Nodes {
 		p.Nodes = append(p.Nodes, cfsd.Node{Node: n.Node, Alive: n.State.Alive() && !n.Info.Witness,
 			Addrs: append([]string{n.Info.Addr}, n.Info.Others...), Revoked: sv.Cluster.Revoked(n.Node)})
