@@ -4,12 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"time"
 
+	"ssi/cluster/member"
 	"ssi/internal/config"
 	"ssi/internal/id"
 	"ssi/internal/netconf"
@@ -37,6 +36,7 @@ type duty struct {
 	done       orders // the last ones
 	tidy       bool   // what an earlier daemon left was looked at
 	noIPVS     bool   // its modules cannot be loaded
+	noBypass   bool   // there are no routes of bypassGateway
 	kernel     *ipvs.Kernel
 	relay      table.Forwarder
 	relayed    []netip.Addr // its addresses
@@ -55,10 +55,9 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 		_ = retry.Pause(ctx, handoverTime) // the daemon ends: there is nothing to accept then
 	}
 	d.done = o
-	forwarded := d.forwardFor(o)
+	forwarded := cmp.Or(d.forwardFor(o), d.routeReplies(o))
 	if i := slices.IndexFunc(o.accepts, netip.Addr.Is4); !o.directs && i >= 0 {
-		self := d.Cluster.Members().Load().Get(d.Cluster.Self())
-		forwarded = cmp.Or(forwarded, admitForwarded(self.Info, o.accepts[i]))
+		forwarded = cmp.Or(forwarded, admitForwarded(d.selfInfo(), o.accepts[i]))
 	}
 	life := time.Duration(0)
 	if o.directs {
@@ -130,16 +129,29 @@ func (d *Director) forwardFor(o orders) (failed error) {
 			failed = cmp.Or(failed, f.Apply(vip, o.table.For(vip)))
 		}
 	}
-	if o.directs && o.gateway != "" { // for the answers of the servers
-		sysctl := "/proc/sys/net/ipv4/conf/" + o.gateway + "/forwarding"
-		if o.vips[0].Is6() { // IPv6 forwards only on all interfaces or on none (ip6_forward)
-			sysctl = "/proc/sys/net/ipv6/conf/all/forwarding"
-		}
-		if err := os.WriteFile(sysctl, []byte("1"), 0); err != nil {
-			failed = cmp.Or(failed, fmt.Errorf("enable forwarding on the gateway: %w", err))
-		}
+	if o.directs && o.gateway != "" {
+		failed = cmp.Or(failed, enableForwarding(d.selfInfo(), o.gateway, o.vips[0].Is6()))
 	}
 	return failed
+}
+
+func (d *Director) selfInfo() member.Info {
+	return d.Cluster.Members().Load().Get(d.Cluster.Self()).Info
+}
+
+// routeReplies makes the replies of a masqueraded backend reach the director.
+func (d *Director) routeReplies(o orders) (err error) {
+	gateway, _ := netip.ParseAddr(o.Gateway) // direct routing has none
+	if gateway.IsValid() {
+		err = ignoreRedirects(gateway)
+	}
+	if gateway.IsValid() || !d.noBypass {
+		director := d.Cluster.Members().Load().Get(claimOf(d.Cluster.Registry().Stale()).Node)
+		addr, _ := netip.ParseAddrPort(director.Info.Addr) // a name has no detour
+		err = cmp.Or(bypassGateway(gateway, addr.Addr()), err)
+		d.noBypass = !gateway.IsValid() && err == nil
+	}
+	return err
 }
 
 // respond answers ARP and neighbor solicitations for what the director accepts.

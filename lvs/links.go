@@ -95,17 +95,23 @@ func find(all []net.Interface, name string, addr netip.Addr) (*net.Interface, er
 
 // admitForwarded lets a node accept the packets that a director routes to it over a separate interconnect. Strict
 // reverse-path filtering drops them, because the replies leave by another interface.
-func admitForwarded(self member.Info, vip netip.Addr) error {
-	all, err := net.Interfaces()
-	for _, text := range append([]string{self.Addr}, self.Others...) {
-		own, _ := netip.ParseAddrPort(text) // a name is in no network
-		inner, _ := find(all, "", own.Addr())
-		if inner == nil {
-			continue
-		}
-		if outer, _ := find([]net.Interface{*inner}, "", vip); outer == nil {
+func admitForwarded(self member.Info, vip netip.Addr) (err error) {
+	for _, inner := range interconnects(self) {
+		if outer, _ := find([]net.Interface{inner}, "", vip); outer == nil {
 			err = errors.Join(err, netconf.LoosenReversePath(inner.Name))
 		}
 	}
 	return err
+}
+
+// interconnects returns the running interfaces that have the node's addresses.
+func interconnects(self member.Info) (found []net.Interface) {
+	all, _ := net.Interfaces() // settings.links reports errors
+	for _, text := range append([]string{self.Addr}, self.Others...) {
+		own, _ := netip.ParseAddrPort(text) // a name is in no network
+		if link, _ := find(all, "", own.Addr()); link != nil {
+			found = append(found, *link)
+		}
+	}
+	return found
 }

@@ -181,6 +181,8 @@ func forwardIPv6(t *testing.T, bridge netlink.Link) {
 	gateway := netip.MustParseAddr("fd00::51")
 	three.do(func() error { return netconf.Accept(nil, 0) })
 	three.do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: gateway.AsSlice()}) })
+	// Package lvs sets this and forwarding.
+	three.do(func() error { return os.WriteFile("/proc/sys/net/ipv6/conf/eth0/accept_redirects", []byte("0"), 0) })
 	two.do(func() error { return netconf.Accept([]netip.Addr{vip, gateway}, time.Hour) })
 	two.do(func() error { return os.WriteFile("/proc/sys/net/ipv6/conf/all/forwarding", []byte("1"), 0) })
 	defer two.respond(gateway).Close()
