@@ -11,6 +11,7 @@ import (
 	"ssi/cfs/client"
 	"ssi/internal/config"
 	"ssi/internal/feature"
+	"ssi/internal/netconf"
 )
 
 func newDoctor(env *Env) *cobra.Command {
@@ -69,6 +70,7 @@ func doctorOptions(ctx context.Context, env *Env, path string) (feature.Options,
 	}
 	opts := feature.Options{Listen: conf.Listen, StateDir: conf.StateDir}
 	opts.Stacks = func() error { return client.ProbeStacks(ctx) }
+	opts.LRO, _ = netconf.LinksWithLRO() // the probe of the interfaces reports errors
 	opts.Mirror = slices.ContainsFunc(conf.Storage,
 		func(s config.Storage) bool { return s.Kind == config.StorageMirror })
 	s, err := MeasuredStatus(ctx, env)

@@ -52,6 +52,8 @@ type Options struct {
 
 	// Stacks checks the kernel symbols that CFS reads from the stacks of threads; nil leaves the check out.
 	Stacks func() error
+	// LRO lists the interfaces that use large receive offload.
+	LRO []string
 }
 
 // Clock is how far the wall clock of another node is from that of this one.

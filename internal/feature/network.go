@@ -14,7 +14,13 @@ const minMTU = 1500
 
 // network examines how other nodes reach this one.
 func network(opts Options) []Result {
-	return []Result{port(opts), interfaces()}
+	results := []Result{port(opts), interfaces()}
+	for _, link := range opts.LRO {
+		results = append(results, Result{Area: "network", Name: "offload", Level: Warn,
+			Text: link + " uses large receive offload, which stalls uploads to virtual addresses and migrated servers",
+			Todo: "run `ethtool -K " + link + " lro off` at every boot"})
+	}
+	return results
 }
 
 func port(opts Options) Result {

@@ -229,7 +229,7 @@ func (k *kernel) try(op Op) error {
 	case SetMTU:
 		return k.nl.LinkSetMTU(l, op.Number)
 	case Up:
-		return k.nl.LinkSetUp(l)
+		return errors.Join(disableLRO(op.Link), k.nl.LinkSetUp(l))
 	case Down:
 		return k.nl.LinkSetDown(l)
 	case AddAddress:
