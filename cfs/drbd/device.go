@@ -28,7 +28,7 @@ const (
 	commandTime = time.Minute
 	fencing     = "--fencing=resource-and-stonith"
 	// minResyncRate is all that a resync gets while the device is in use (drbd_rs_c_min_rate_throttle in
-	// drivers/block/drbd/drbd_receiver.c): 9 hours for a terabyte, and a quarter of a hard disk or of gigabit Ethernet.
+	// drivers/block/drbd/drbd_receiver.c): 9 hours per terabyte, and a quarter of a hard disk or of gigabit Ethernet.
 	minResyncRate = "--c-min-rate=32M"
 
 	// helper is what the kernel runs in place of drbdadm. That there is no such program, it takes for status 0.

@@ -27,13 +27,18 @@ func buildModes(root string) error {
 	return nil
 }
 
+func needDLM(t *testing.T) {
+	t.Helper()
+	if os.Getenv("SSI_TEST_DLM") != "1" {
+		t.Skip("skipped: it needs a kernel of 100 MB; `make test-all AREA=dlm` runs it")
+	}
+}
+
 // TestMachinesDLM: Debian's libdlm, lvmlockd and OCFS2 work on two machines. One machine first crashes, and later
 // shuts down cleanly, while it holds locks.
 func TestMachinesDLM(t *testing.T) {
 	t.Parallel()
-	if os.Getenv("SSI_TEST_DLM") != "1" {
-		t.Skip("skipped: it needs a kernel of 100 MB; `make test-all AREA=dlm` runs it")
-	}
+	needDLM(t)
 	t.Run("plain", func(t *testing.T) { usersOfDLM(t, false) })
 	t.Run("systemd", func(t *testing.T) { usersOfDLM(t, true) })
 }

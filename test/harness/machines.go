@@ -28,6 +28,8 @@ type Machines struct {
 	Binary string
 	Initrd string // the initramfs of machines with a disk
 	First  *vmtest.Machine
+	// Interfaces, if set, returns further [[interface]] tables for a DirectNode.
+	Interfaces func(node int) string
 
 	services bool // Site.Services
 }
@@ -67,11 +69,15 @@ func (m *Machines) DirectNode(n int, change ...func(*vm.Spec)) *vmtest.Machine {
 	token := m.LastLine(m.First, fmt.Sprintf("echo $(ssi cluster token --node %d 2>/dev/null)", n))
 	state := filepath.Join(m.T.TempDir(), "state")
 	testkit.Must(m.T, exec.Command("mkfs.ext4", "-qL", "state", state, "512M").Run())
+	settings := fmt.Appendf(nil, directConfig, n, m.services)
+	if m.Interfaces != nil {
+		settings = append(settings, m.Interfaces(n)...)
+	}
 	return m.NetbootNode(n, append(change, func(s *vm.Spec) {
 		s.Boot, s.Kernel, s.Disks = vm.BootKernel, m.Kernel.ELF, append(s.Disks, vm.Disk{Path: state})
 		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell"
 		s.Initrd = m.plainInitramfs(
-			initramfs.File{Path: config.Path, Data: fmt.Appendf(nil, directConfig, n, m.services)},
+			initramfs.File{Path: config.Path, Data: settings},
 			initramfs.File{Path: "/etc/ssi/join", Data: []byte(token), Mode: 0o600},
 			initramfs.File{Path: "/etc/fstab", Data: []byte("LABEL=state /var/lib/ssi ext4 defaults 0 0\n")})
 	})...)

@@ -20,9 +20,11 @@ to() { ssi migrate "$@" $P >/dev/null; }
 tour() { ask; for n; do to $n; ask; done; }
 `
 
-// machineMoves are scripts for node 1, with their expected output joined into one line. Post-copy delivers small
-// pages.
-var machineMoves = []struct{ name, script, want string }{
+// machineMove is a script for node 1, with its expected output joined into one line.
+type machineMove struct{ name, script, want string }
+
+// In machineMoves, post-copy delivers small pages.
+var machineMoves = []machineMove{
 	{"nouns", `run /srv/nouns /srv; tour ${1:-2}; where_pid $P; end; [ "$1" ] || ssi onnode 2 bash $0 1`,
 		"ok ok 2 status 42 ok ok 1 status 42"},
 	{"timers", `run ssi onnode 2 /srv/nouns /srv; tour 1; end`, "ok migrate: .* require Linux 6.15 or later to return to this node ok status 42"},
@@ -68,8 +70,12 @@ for way in 'full 2' 'full 1' 'pre 2' 'post 1'; do to --memory $way; ask; done; e
 func TestMachinesMigrate(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := startTouring(t)
-	for _, move := range machineMoves {
+	runMoves(startTouring(t), machineMoves)
+}
+
+func runMoves(m *harness.Machines, moves []machineMove) {
+	t := m.T
+	for _, move := range moves {
 		began := time.Now()
 		var said []string
 		for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.Must(m.First, "/srv/patiently /srv/move-"+move.name), -1) {

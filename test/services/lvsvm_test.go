@@ -29,14 +29,19 @@ type virtualSite struct {
 	pids   map[id.Node]string // of the servers
 }
 
-func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
+func answerProgram(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "answer")
 	harness.Compile(t, path, "testdata/answer.c")
 	program, err := os.ReadFile(path)
 	testkit.Must(t, err)
+	return string(program)
+}
+
+func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
+	t.Helper()
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootNFS, Count: 3, Voters: 1, Packages: packages,
-		Files: map[string]string{"srv/answer": string(program), "srv/keepalived": keepalived}})
+		Files: map[string]string{"srv/answer": answerProgram(t), "srv/keepalived": keepalived}})
 	s := &virtualSite{Machines: m, nodes: map[id.Node]*vmtest.Machine{}, pids: map[id.Node]string{},
 		client: &outsider{Netns: m.Netns("ic", "eth0", "10.55.0.200/24"), t: t, vip: machinesVIP}}
 	s.heard = s.client.listen(machinesVIP, 0)
@@ -61,7 +66,7 @@ func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 // cvip configures the virtual address and these settings on the first machine, and restarts its daemon.
 func (s *virtualSite) cvip(lines ...string) {
 	s.Must(s.First, fmt.Sprintf(`sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '%%s\n' "[cvip]" 'address = ["%s"]' '%s' >>/etc/ssi/ssi.toml`,
-		machinesVIP, strings.Join(lines, "' '")))
+		s.client.vip, strings.Join(lines, "' '")))
 	s.Must(s.First, "pkill -9 -xf 'ssi node'")
 }
 
