@@ -285,7 +285,7 @@ func (r *Router) report(err error) {
 	r.status = status
 	r.mu.Unlock()
 	if status != was && status.Wrong != "" {
-		r.config.Log.Warn(status.Wrong, "op", "detour")
+		r.config.Log.Warn("the interconnects are degraded", "op", "detour", "why", status.Wrong)
 	} else if status != was {
 		r.config.Log.Info("all traffic uses the first interconnect", "op", "detour")
 	}

@@ -14,7 +14,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestMachinesDLMDetour: a mirror stays in sync and DLM keeps its locks while the first interconnect is down.
+// TestMachinesDLMDetour: a mirror keeps both legs and DLM its locks while the first interconnect is down.
 func TestMachinesDLMDetour(t *testing.T) {
 	t.Parallel()
 	needDLM(t)
