@@ -230,7 +230,7 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	onNode(m, 2, "rm /dev/leg; "+setup+"down ssi100")
 	mirrorIs(m, 1, "the disk of node 2 cannot be used")
 	refused(2, "b", meta+"apply-al; s="+setup+"; $s new-resource r; $s new-minor r 9 0; $s attach 9 $d $d internal; "+
-		"$s primary 9 --force; $s down r", "split brain")
+		"$s primary 9 --force; until $s down r; do sleep 0.1; done", "split brain") // the new device is probed, as by udev
 	onNode(m, 2, "wipefs -a /dev/leg")
 	mirrorIs(m, 1, "in sync")
 
