@@ -25,9 +25,16 @@ type files struct {
 // args is the command line of QEMU for a checked Spec. nvram is the file of the
 // firmware's variables, for UEFI.
 func (s Spec) args(fw firmware, nvram string, f files) []string {
+	machine := "pc,graphics=off"
+	switch s.Firmware {
+	case SecureBoot: // the firmware protects its variables with system management mode
+		machine = "q35,smm=on,graphics=off"
+	case ARM64:
+		machine = "virt"
+	}
 	a := []string{
 		"-name", s.Name, "-nodefaults", "-no-user-config", "-display", "none", "-vga", "none",
-		"-machine", "pc,graphics=off,accel=tcg", "-cpu", s.CPU,
+		"-machine", machine + ",accel=tcg", "-cpu", s.CPU,
 		"-smp", strconv.Itoa(s.CPUs), "-m", strconv.Itoa(s.Memory),
 		"-chardev", fmt.Sprintf("socket,id=s0,fd=%d", f.serial), "-serial", "chardev:s0",
 		"-chardev", fmt.Sprintf("socket,id=q0,fd=%d", f.monitor), "-mon", "chardev=q0,mode=control",
@@ -36,7 +43,10 @@ func (s Spec) args(fw firmware, nvram string, f files) []string {
 	if !s.Reboot {
 		a = append(a, "-no-reboot")
 	}
-	if s.Firmware == UEFI {
+	if s.Firmware == SecureBoot {
+		a = append(a, "-global", "driver=cfi.pflash01,property=secure,value=on")
+	}
+	if s.Firmware.uefi() {
 		a = append(a,
 			"-drive", "if=pflash,unit=0,format=raw,readonly=on,file="+option(fw.code),
 			"-drive", "if=pflash,unit=1,format=raw,file="+option(nvram))

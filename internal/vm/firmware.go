@@ -9,8 +9,15 @@ import (
 	"os/exec"
 )
 
-// qemuProgram is found in PATH.
-const qemuProgram = "qemu-system-x86_64"
+// program returns the QEMU that runs the firmware, and its Debian packages.
+func (f Firmware) program() (name, packages string) {
+	if f == ARM64 {
+		return "qemu-system-aarch64", "qemu-system-arm"
+	}
+	return "qemu-system-x86_64", "qemu-system-x86 ipxe-qemu seabios"
+}
+
+func (f Firmware) uefi() bool { return f == UEFI || f == SecureBoot }
 
 // firmware are the files of OVMF: the code, and the variables of a machine that
 // was never on.
@@ -19,19 +26,24 @@ type firmware struct{ code, vars string }
 // Available says whether this machine can run machines with a firmware, or what
 // is missing and how to get it.
 func Available(f Firmware) error {
-	if _, err := exec.LookPath(qemuProgram); err != nil {
-		return fmt.Errorf("%s is not installed: apt-get install qemu-system-x86 ipxe-qemu seabios", qemuProgram)
+	name, packages := f.program()
+	if _, err := exec.LookPath(name); err != nil {
+		return fmt.Errorf("%s is not installed: apt-get install %s", name, packages)
 	}
-	if f == UEFI {
-		_, err := findFirmware()
+	if f.uefi() {
+		_, err := findFirmware(f)
 		return err
 	}
 	return nil
 }
 
-func findFirmware() (firmware, error) {
+func findFirmware(kind Firmware) (firmware, error) {
 	const dir = "/usr/share/OVMF/" // of Debian's package ovmf
-	for _, suffix := range []string{"_4M.fd", ".fd"} {
+	suffixes := []string{"_4M.fd", ".fd"}
+	if kind == SecureBoot {
+		suffixes = []string{"_4M.ms.fd"}
+	}
+	for _, suffix := range suffixes {
 		f := firmware{dir + "OVMF_CODE" + suffix, dir + "OVMF_VARS" + suffix}
 		if exists(f.code) && exists(f.vars) {
 			return f, nil

@@ -81,13 +81,14 @@ func (m *Machine) powerOn(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	program, err := exec.LookPath(qemuProgram)
+	name, _ := m.spec.Firmware.program()
+	program, err := exec.LookPath(name)
 	if err != nil {
 		return Available(m.spec.Firmware)
 	}
 	var fw firmware
-	if m.spec.Firmware == UEFI {
-		if fw, err = findFirmware(); err != nil {
+	if m.spec.Firmware.uefi() {
+		if fw, err = findFirmware(m.spec.Firmware); err != nil {
 			return err
 		}
 		if err := fw.keepVars(m.file("vars")); err != nil {

@@ -14,8 +14,10 @@ type Firmware int
 
 // The firmwares.
 const (
-	BIOS Firmware = iota // SeaBIOS
-	UEFI                 // OVMF, from Debian's package ovmf
+	BIOS       Firmware = iota // SeaBIOS
+	UEFI                       // OVMF, from Debian's package ovmf
+	SecureBoot                 // OVMF with Microsoft's keys enrolled, on a q35 machine
+	ARM64                      // none: an arm64 machine, for BootKernel only; its console is ttyAMA0
 )
 
 // Boot is where a machine boots from.
@@ -92,6 +94,9 @@ func (s Spec) check() (Spec, error) {
 			*d.value = d.is
 		}
 	}
+	if s.Firmware == ARM64 {
+		orElse(&s.CPU, "cortex-a57")
+	}
 	orElse(&s.CPU, "qemu64")
 	var errs []error
 	say := func(ok bool, format string, args ...any) {
@@ -104,13 +109,14 @@ func (s Spec) check() (Spec, error) {
 		MinMemory, MaxMemory)
 	say(s.CPUs >= 1 && s.CPUs <= MaxCPUs, "%d CPUs are not between 1 and %d", s.CPUs, MaxCPUs)
 	say(validCPU(s.CPU), "%q is not a CPU model", s.CPU)
-	say(s.Firmware == BIOS || s.Firmware == UEFI, "unknown firmware %d", s.Firmware)
+	say(s.Firmware >= BIOS && s.Firmware <= ARM64, "unknown firmware %d", s.Firmware)
+	say(s.Firmware != ARM64 || s.Boot == BootKernel, "an arm64 machine needs a kernel to boot")
 	switch s.Boot {
 	case BootKernel:
 		say(s.Kernel != "", "no kernel to boot")
 	case BootNetwork:
 		say(len(s.NICs) > 0, "no NIC to boot from")
-		say(!s.NoROM || s.Firmware == UEFI, "BIOS cannot boot from the network without iPXE on the NIC")
+		say(!s.NoROM || s.Firmware.uefi(), "BIOS cannot boot from the network without iPXE on the NIC")
 	case BootDisk:
 		say(len(s.Disks) > 0, "no disk to boot from")
 	default:
