@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // setHostname sets the name of the machine: ssi.hostname= of the kernel command
@@ -54,6 +56,14 @@ func hostnameOf(text string) string {
 // makeRuntime makes what programs expect in /dev and /run and the kernel does
 // not: the links of fd(4), lock files' directory, the file of utmp(5).
 func (b *boot) makeRuntime(context.Context, func(string)) (string, error) {
+	// Debian's initramfs mounts /run noexec, but the kernel's module helper and the tools for apt are there.
+	var st unix.Statfs_t
+	if unix.Statfs("/run", &st) == nil && st.Flags&unix.ST_NOEXEC != 0 && sys.FirstPIDNamespace() {
+		attr := unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NOEXEC}
+		if err := unix.MountSetattr(unix.AT_FDCWD, "/run", 0, &attr); err != nil {
+			return "", fmt.Errorf("allow programs in /run: %w", err)
+		}
+	}
 	var errs []error
 	for _, link := range [][2]string{
 		{"/proc/self/fd", "/dev/fd"}, {"/proc/self/fd/0", "/dev/stdin"},
