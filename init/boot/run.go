@@ -230,6 +230,8 @@ func (b *boot) system() []step {
 			do: b.checkRoot},
 		{name: "root", what: "root file system for writing", needs: []string{"root-check"}, fatal: true,
 			limit: time.Minute, skip: memory, do: b.remountRoot},
+		{name: "selinux", what: "request for new SELinux labels", needs: []string{"root"}, limit: 30 * time.Second,
+			skip: b.skipRelabel, do: b.markRelabel},
 		{name: "runtime", what: "links and files in /dev and /run", limit: 5 * time.Second, do: b.makeRuntime},
 		{name: "volumes", what: "logical volumes", needs: []string{"root"}, limit: time.Minute,
 			skip: absent(b.o.Volumes == nil), do: b.activateVolumes},

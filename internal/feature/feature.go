@@ -66,7 +66,8 @@ type Clock struct {
 // has, when ctx ends.
 func Probe(ctx context.Context, opts Options) []Result {
 	var results []Result
-	for _, group := range []func(Options) []Result{platform, kernel, stacks, lab, network, clock, disk, storage} {
+	for _, group := range []func(Options) []Result{platform, kernel, lockdown, stacks, lab, network, clock, disk,
+		storage} {
 		if ctx.Err() != nil {
 			break
 		}

@@ -3,6 +3,7 @@ package feature
 import (
 	"io/fs"
 	"os"
+	"regexp"
 	"runtime"
 	"strings"
 )
@@ -21,9 +22,22 @@ func platformIn(root fs.FS, arch string) (results []Result) {
 		results = append(results, Result{Area: "platform", Name: "SELinux", Level: Missing,
 			Text: "it is enforcing, but ssi as init loads no policy, so programs run unconfined and new files " +
 				"get no labels",
-			Todo: "disable SELinux, or run `fixfiles onboot` before the next boot without ssi"})
+			Todo: relabel})
+	} else if SELinuxUnloaded(root) {
+		results = append(results, Result{Area: "platform", Name: "SELinux", Level: Warn,
+			Text: "it is configured, but no policy is loaded, so programs run unconfined and new files get no labels",
+			Todo: relabel})
 	}
 	return results
+}
+
+const relabel = "disable SELinux, or expect each return from ssi to the distribution's init to relabel all files"
+
+// SELinuxUnloaded reports whether the system in root is configured for SELinux, but runs without a policy.
+func SELinuxUnloaded(root fs.FS) bool {
+	config, _ := fs.ReadFile(root, "etc/selinux/config") // missing without SELinux
+	_, err := fs.Stat(root, "sys/fs/selinux/enforce")    // whoever loads the policy mounts this
+	return err != nil && regexp.MustCompile(`(?mi)^\s*SELINUX=\s*"?(enforcing|permissive)`).Match(config)
 }
 
 // Unsupported returns a line for each property of this machine that ssi does not support, with what does not work.

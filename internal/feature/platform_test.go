@@ -21,3 +21,16 @@ func TestPlatform(t *testing.T) {
 		}
 	}
 }
+
+func TestSELinuxUnloaded(t *testing.T) {
+	for config, want := range map[string]bool{"": false, "# SELINUX=enforcing\nSELINUX=disabled\n": false,
+		"# comment\nSELINUX=enforcing\nSELINUXTYPE=default\n": true, "SELINUX=permissive": true} {
+		root := fstest.MapFS{"etc/selinux/config": {Data: []byte(config)}}
+		if got := SELinuxUnloaded(root); got != want || (len(platformIn(root, "amd64")) == 1) != want {
+			t.Errorf("%q: got %v and %+v", config, got, platformIn(root, "amd64"))
+		}
+		if root["sys/fs/selinux/enforce"] = (&fstest.MapFile{Data: []byte("0")}); SELinuxUnloaded(root) {
+			t.Errorf("%q: the loaded policy is not noticed", config)
+		}
+	}
+}
