@@ -34,6 +34,8 @@ type term struct {
 	boot     loader.Boot    // without what is particular to a machine
 	unify    func() error   // makes the unified kernel image; nil if it is there
 	release  string         // of the kernel
+	previous bool           // the previous kernel is served too
+	leads    bool           // it is the leader's, not an offer
 	makes    bool           // this node makes the boot files, and those of classes
 	// entries are the boot files; after fill they are those of the goroutine that
 	// makes more of them.
@@ -73,6 +75,9 @@ func (t *term) Lookup(q dhcp.Query) dhcp.Machine {
 // bootfile is what a firmware is sent, of what there is now.
 func (t *term) bootfile(f dhcp.Firmware, kind machine.Kind) string {
 	tree := t.shelf.Tree()
+	if t.settings.Mode == config.ModeProxy && kind == machine.KindAuto { // GRUB ignores the answer of a proxy
+		kind = machine.KindIPXE
+	}
 	return bootfile(t.server, f, kind, func(name string) bool { _, ok := tree.Lookup(name); return ok })
 }
 
@@ -90,6 +95,8 @@ func bootfile(server netip.AddrPort, f dhcp.Firmware, kind machine.Kind, has fun
 		names = []string{loader.Undionly, loader.LPxelinux, loader.Pxelinux}
 	case f == dhcp.HTTP64, f == dhcp.EFI64 && kind == machine.KindUKI:
 		names = []string{ukiName, loader.SNPOnly, loader.IPXE}
+	case f == dhcp.EFI64 && kind == machine.KindAuto && has(loader.Shim) && has(loader.GRUB):
+		return loader.Shim // DHCP does not tell whether Secure Boot is on, and these work either way
 	case f == dhcp.EFI64:
 		names = []string{loader.SNPOnly, loader.IPXE, ukiName}
 	case f == dhcp.EFIARM64:
@@ -135,6 +142,9 @@ func (t *term) of(ip netip.Addr) loader.Boot {
 		boot.Cmdline = append(boot.Cmdline, params(answer.Machine.KernelArgs())...)
 		boot.Initramfs = t.initramfs(answer.Machine.Class)
 	}
+	if t.previous && t.attempts.begin(mac, t.release) {
+		boot.Kernel, boot.Initramfs = previousKernel, previousInitramfs
+	}
 	return boot
 }
 
@@ -172,6 +182,9 @@ func (t *term) page(ctx context.Context, r httpboot.Request) (httpboot.Response,
 		if r.Method != http.MethodPost {
 			return httpboot.Response{Status: http.StatusMethodNotAllowed}, true
 		}
+		if mac, err := t.addresses.owner(client); err == nil {
+			t.attempts.started(mac)
+		}
 		status, body := f(ctx, client, r.Body)
 		return httpboot.Response{Status: status, Type: "application/json", Body: body}, true
 	}
@@ -191,12 +204,17 @@ func (t *term) page(ctx context.Context, r httpboot.Request) (httpboot.Response,
 	return httpboot.Response{}, false
 }
 
-// tftpFile answers what PXELINUX asks for.
-func (t *term) tftpFile(client netip.Addr, name string) ([]byte, bool) {
-	if !strings.HasPrefix(name, pxelinux) || name != pxelinux+"default" {
+// tftpFile answers what PXELINUX and GRUB ask for.
+func (t *term) tftpFile(client netip.Addr, name string) (text []byte, ok bool) {
+	var err error
+	switch client = client.Unmap(); name {
+	case pxelinux + "default":
+		text, err = t.of(client).PXELINUX()
+	case loader.GRUBConfig:
+		text, err = t.of(client).GRUB()
+	default:
 		return nil, false
 	}
-	text, err := t.of(client.Unmap()).PXELINUX()
 	if err != nil {
 		t.log.Error("boot configuration", "op", "netboot", "client", client, "err", err)
 		return nil, false
@@ -213,16 +231,24 @@ func (t *term) begun(ip netip.Addr, name string) {
 		return
 	}
 	t.admission.Booted(mac, ip.Unmap())
+	if strings.HasPrefix(strings.TrimLeft(name, "/"), "initrd") {
+		t.attempts.loaded(mac)
+	}
 }
 
 // failed ends the term if a file is not the one that was checked: a package of boot
 // loaders was upgraded, or somebody wrote to it.
 func (t *term) failed(err error) {
 	if errors.Is(err, loader.ErrChanged) {
-		select {
-		case t.changed <- err:
-		default: // it is known
-		}
+		t.restart(err)
+	}
+}
+
+// restart ends the term, so that the next one checks all files.
+func (t *term) restart(why error) {
+	select {
+	case t.changed <- why:
+	default: // it is known
 	}
 }
 
@@ -230,7 +256,7 @@ func (t *term) tftpDone(r tftp.Transfer) {
 	level, attrs := t.log.Info, []any{"op", "tftp", "client", r.Client, "file", fmt.Sprintf("%.80q", r.Name), "bytes",
 		r.Bytes, "after", r.Duration}
 	switch {
-	case r.Probe:
+	case r.Probe, r.Size == 0 && loader.Optional(r.Name):
 		return
 	case r.Err != nil:
 		level, attrs = t.log.Warn, append(attrs, "err", r.Err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -46,19 +45,11 @@ func classOf(name string) (string, bool) {
 // other.
 func isBootFile(name string) bool {
 	_, class := classOf(name)
-	return class || name == kernelName || name == initramfsName || slices.Contains(loaderNames(), name)
+	return class || slices.Contains(imageNames(), name) || slices.Contains(loaderNames(), name)
 }
 
 // drop removes what was made for a class.
-func (s *stock) drop(class string) error {
-	var errs []error
-	for _, name := range []string{classStamp(class), classImage(class)} {
-		if err := os.Remove(s.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, err)
-		}
-	}
-	return errors.Join(errs...)
-}
+func (s *stock) drop(class string) error { return s.remove(classStamp(class), classImage(class)) }
 
 // addClasses adds the images of classes that this node does not make: those that
 // the cluster has listed, or somebody put here. Those it makes follow later.

@@ -13,11 +13,15 @@
 // Besides the generic initramfs, one is built in the background for each hardware class in the machine table
 // (followClasses). Machines get the generic initramfs until theirs is ready, or if it cannot be built.
 //
+// Service.Refresh replaces the files after a kernel upgrade. The previous kernel stays in the list, for machines that
+// fail to start the new one (attempts).
+//
 // Service.Build creates the boot files and runs as long as the node does, so a build continues after leadership
 // ends. If a file is replaced while being served, the service restarts and rechecks all files.
 //
 // Goroutines: serve waits for those of the servers; Work, Mirror and Build run in their callers' goroutines. The
-// locks of addresses, known and builds are leaf locks. The only other lock is offering, which Work waits for once.
+// locks of addresses, known, builds and attempts are leaf locks. The only other lock is offering, which Work waits
+// for once.
 //
 // Limits, besides those of the subpackages: loader.MaxImage bytes per boot file, maxFiles entries in the list, and
 // maxBuilds classes queued for building.

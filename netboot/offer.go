@@ -9,11 +9,17 @@ import (
 	"time"
 
 	"ssi/internal/config"
+	"ssi/internal/retry"
 	"ssi/netboot/httpboot"
+	"ssi/netboot/initramfs"
+	"ssi/netboot/loader"
 )
 
-// offerTime is how long the init node may take to fetch new boot files.
-const offerTime = 10 * time.Minute
+const (
+	offerTime   = 10 * time.Minute // for the leader to fetch new boot files
+	refreshTime = 30 * time.Minute // for all of Refresh
+	refreshPoll = time.Second
+)
 
 // Offer gives the boot files of this node to the one that holds init, if that has others: the node whose root all
 // share comes back with a new kernel, and init stays where it went meanwhile. It returns when that is done, this node
@@ -30,7 +36,7 @@ func (s *Service) Offer(ctx context.Context) {
 	if ctx.Err() != nil || !s.Settings.Enable || !s.stock.installed(s.Settings) {
 		return
 	}
-	if err := s.offer(ctx); err != nil && ctx.Err() == nil {
+	if err := s.offer(ctx, false); err != nil && ctx.Err() == nil {
 		s.log.Warn("machines will boot the previous kernel until this node becomes the leader",
 			"op", "netboot", "err", err)
 	}
@@ -38,12 +44,79 @@ func (s *Service) Offer(ctx context.Context) {
 
 // endOffer waits until Offer uses neither the files nor the port.
 func (s *Service) endOffer() {
-	s.gotInit()
+	s.following.Load().end()
 	s.offering.Lock()
 	defer s.offering.Unlock()
 }
 
-func (s *Service) offer(ctx context.Context) error {
+// span is a time in which this node is not the leader.
+type span struct {
+	ctx context.Context
+	end context.CancelFunc
+}
+
+// follow begins a span.
+func (s *Service) follow() context.Context {
+	ctx, end := context.WithCancel(context.Background())
+	s.following.Store(&span{ctx, end})
+	return ctx
+}
+
+// Refresh rebuilds this node's boot files if what they are made of has changed, and waits until the leader serves
+// them. It returns the release of their kernel, or "" if this node builds none.
+func (s *Service) Refresh(ctx context.Context) (release string, err error) {
+	if !s.Settings.Enable || !s.stock.installed(s.Settings) {
+		return "", nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, refreshTime)
+	defer cancel()
+	for range 2 { // the first may join a build that began before the change
+		s.builds.forget()
+		if err := s.builds.ask(ctx, ""); err != nil {
+			return "", err
+		}
+	}
+	t := s.newTerm(s.Settings, netip.Prefix{})
+	if t.entries, err = s.stock.collect(); err != nil {
+		return "", err
+	}
+	k, err := initramfs.KernelImage(s.stock.path(kernelName))
+	if err != nil {
+		return "", err
+	}
+	t.release = k.Version
+	t.addPrevious(true)
+	for range retry.Until(ctx, refreshPoll, refreshPoll) {
+		shared, _, err := readShared(s.Registry.Stale())
+		if following := s.following.Load().ctx; following.Err() == nil {
+			if err := s.offerDuring(ctx, following); following.Err() == nil {
+				return t.release, err
+			}
+		} else if serving := s.serving.Load(); serving != nil && err == nil && t.listedIn(shared) {
+			return t.release, nil
+		} else if serving != nil {
+			serving.restart(errOffered)
+		}
+	}
+	return "", fmt.Errorf("the new boot files are not served: %w", context.Cause(ctx))
+}
+
+// offerDuring offers the files to the leader, unless it builds its own.
+func (s *Service) offerDuring(ctx, following context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(following, cancel)()
+	s.offering.Lock()
+	defer s.offering.Unlock()
+	if err := following.Err(); err != nil {
+		return err
+	}
+	return s.offer(ctx, true)
+}
+
+// offer publishes this node's files and serves them until the leader has them. With anyBuild, another node's files
+// for the same kernel may replace the offer.
+func (s *Service) offer(ctx context.Context, anyBuild bool) error {
 	ctx, cancel := context.WithTimeout(ctx, offerTime)
 	defer cancel()
 	_, own, err := s.Address(s.Settings.Interface)
@@ -57,6 +130,11 @@ func (s *Service) offer(ctx context.Context) error {
 	if taken, _ := t.taken(); taken {
 		return nil
 	}
+	if shared, _, _ := readShared(s.Registry.Stale()); anyBuild && shared != nil && shared.Builds &&
+		shared.Server != t.server.String() {
+		return nil
+	}
+	s.free()
 	l, err := httpboot.Listen(t.server)
 	if err != nil {
 		return err
@@ -66,8 +144,13 @@ func (s *Service) offer(ctx context.Context) error {
 	if err := t.publish(ctx); err != nil {
 		return err
 	}
-	for ctx.Err() == nil {
+	for published := false; ctx.Err() == nil; {
 		taken, revision := t.taken()
+		if shared, _, _ := readShared(s.Registry.Stale()); shared != nil && shared.Server == t.server.String() {
+			published = true
+		} else if shared != nil && published { // the leader may have its own loaders, or be of an older release
+			taken = t.lists(shared, kernelName, initramfsName) || anyBuild && shared.Release == t.release
+		}
 		if taken {
 			s.log.Info("the leader has the new boot files", "op", "netboot", "kernel", t.release)
 			return nil
@@ -81,11 +164,19 @@ func (s *Service) offer(ctx context.Context) error {
 func (t *term) taken() (ok bool, revision uint64) {
 	view := t.Registry.Stale()
 	shared, _, err := readShared(view)
-	ok = err == nil && shared != nil && shared.Server != t.server.String() &&
-		!slices.ContainsFunc(listFiles(t.entries), func(f File) bool {
-			return (f.Name == kernelName || f.Name == initramfsName) && !slices.Contains(shared.Files, f)
-		})
-	return ok, view.Revision()
+	return err == nil && t.listedIn(shared) && shared.Server != t.server.String(), view.Revision()
+}
+
+// listedIn reports whether the cluster has the kernels of this term, and the signed loaders.
+func (t *term) listedIn(shared *Shared) bool {
+	return t.lists(shared, append(imageNames(), loader.Shim, loader.GRUB)...)
+}
+
+// lists reports whether the cluster has this term's version of the named files.
+func (t *term) lists(shared *Shared, names ...string) bool {
+	return shared != nil && !slices.ContainsFunc(listFiles(t.entries), func(f File) bool {
+		return slices.Contains(names, f.Name) && !slices.Contains(shared.Files, f)
+	})
 }
 
 // errOffered ends a term that is to begin again with other files.

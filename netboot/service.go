@@ -2,7 +2,6 @@ package netboot
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +9,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,13 +77,26 @@ type Service struct {
 	dial      func(ctx context.Context, network, addr string) (net.Conn, error)
 	state     atomic.Pointer[api.PartInfo]
 
-	offering  sync.Mutex      // held by Offer
-	neverInit context.Context // ends by gotInit
-	gotInit   context.CancelFunc
+	serving  atomic.Pointer[term] // once it has published its files
+	attempts attempts
+
+	offering  sync.Mutex           // held by Offer and Refresh
+	following atomic.Pointer[span] // ends when this node becomes the leader
+	neverInit context.Context      // of the first span
 }
 
 // Status is what others see of it.
-func (s *Service) Status() api.PartInfo { return *s.state.Load() }
+func (s *Service) Status() api.PartInfo {
+	info := *s.state.Load()
+	if t := s.serving.Load(); t != nil {
+		if failed := s.attempts.failed(t.release); len(failed) > 0 {
+			info.Wrong = fmt.Sprintf("kernel %s did not start on %.200s; the previous one is sent instead", t.release,
+				strings.Join(failed, ", "))
+			info.Todo = "check the console there; `ssi kernel --retry` tries it again at the next boot"
+		}
+	}
+	return info
+}
 
 // New makes the service; it does not start anything.
 func New(c Config) *Service {
@@ -95,7 +108,7 @@ func New(c Config) *Service {
 		stock:     &stock{dir: c.Dir, root: c.Root}, builds: newBuilds(c.Make),
 		formers: make(chan *former, maxFormers), dial: (&net.Dialer{Timeout: dialTime}).DialContext}
 	s.state.Store(&api.PartInfo{})
-	s.neverInit, s.gotInit = context.WithCancel(context.Background())
+	s.neverInit = s.follow()
 	s.admission = machine.NewAdmission(c.Table, machine.KernelNeighbours{}, c.Log, c.Alarm)
 	return s
 }
@@ -129,9 +142,11 @@ func (s *Service) Assist(ctx context.Context) {
 // tried again, with longer and longer pauses.
 func (s *Service) Work(ctx context.Context) {
 	s.endOffer()
+	defer s.follow()
 	for pause := firstPause; ; pause = retry.Next(pause, lastPause) {
 		began := time.Now()
 		err := s.serve(ctx)
+		s.serving.Store(nil)
 		s.state.Store(&api.PartInfo{})
 		if ctx.Err() != nil {
 			return
@@ -163,6 +178,7 @@ func (s *Service) serve(ctx context.Context) error {
 		return err
 	}
 	t := s.newTerm(settings, own)
+	t.leads = true
 	if err := t.fill(ctx); err != nil {
 		return fmt.Errorf("boot files: %w", err)
 	}
@@ -242,6 +258,7 @@ func (s *Service) serve(ctx context.Context) error {
 		if settings.Unknown == config.UnknownApprove {
 			g.Go(func() error { s.approve(ctx); return nil })
 		}
+		s.serving.Store(t)
 		s.state.Store(&api.PartInfo{Does: fmt.Sprintf("boots machines on %s (%s)", ifname, own)})
 		s.log.Info("booting machines", "op", "netboot", "interface", ifname, "address", own, "mode", settings.Mode,
 			"http", t.server)
@@ -277,6 +294,7 @@ func (t *term) fill(ctx context.Context) error {
 		BootIF: true, Cmdline: append(t.cmdline(), params(t.settings.Cmdline)...)}
 	t.entries, t.release = entries, k.Version
 	t.addClasses()
+	t.addPrevious(own)
 	t.unify = func() error {
 		if err := t.stock.unified(entries, t.boot, k.Version); err != nil {
 			return err
@@ -305,7 +323,7 @@ func (t *term) publish(ctx context.Context) error {
 		network = t.own.Masked()
 	}
 	return t.share(ctx, Shared{Settings: t.settings, Network: network, Server: t.server.String(), Release: t.release,
-		Files: listFiles(entries)})
+		Files: listFiles(entries), Builds: t.leads && t.Settings.Enable})
 }
 
 func (t *term) put(entries map[string]loader.Entry) error {
@@ -333,7 +351,7 @@ func (t *term) share(ctx context.Context, now Shared) error {
 	if old, _, err := readShared(t.Registry.Stale()); err == nil && old != nil && !t.Settings.Enable {
 		now.Settings = old.Settings
 	}
-	value, err := json.Marshal(now)
+	value, err := now.encode()
 	if err != nil {
 		return err
 	}

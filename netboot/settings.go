@@ -4,9 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"ssi/cluster/registry"
 	"ssi/internal/config"
+	"ssi/netboot/loader"
 )
 
 // keyShared is where the init node tells the others what to serve when they
@@ -24,6 +26,24 @@ type Shared struct {
 	Network  netip.Prefix   `json:"network,omitzero"` // whose addresses it gives; none in the modes proxy and off
 	Release  string         `json:"release"`
 	Files    []File         `json:"files"`
+	// Extra has the files that release e6d5524d refuses in Files. After readShared they are in Files.
+	Extra []File `json:"extra,omitempty"`
+	// Builds is set if the server is a leader that makes its own files, and so ignores offers.
+	Builds bool `json:"builds,omitempty"`
+}
+
+// encode returns the value of keyShared.
+func (s Shared) encode() ([]byte, error) {
+	all := s.Files
+	s.Files, s.Extra = nil, nil
+	for _, f := range all {
+		if slices.Contains([]string{previousKernel, previousInitramfs, loader.Shim, loader.GRUB}, f.Name) {
+			s.Extra = append(s.Extra, f)
+		} else {
+			s.Files = append(s.Files, f)
+		}
+	}
+	return json.Marshal(s)
 }
 
 // File is one boot file.
@@ -53,7 +73,12 @@ func readShared(view registry.View) (*Shared, uint64, error) {
 	if err := json.Unmarshal(e.Value, s); err != nil {
 		return nil, 0, fmt.Errorf("registry key %s is damaged: %w", e.Key, err)
 	}
-	if len(s.Files) > maxFiles {
+	for _, f := range s.Extra {
+		if isBootFile(f.Name) { // a later version may list others
+			s.Files = append(s.Files, f)
+		}
+	}
+	if s.Extra = nil; len(s.Files) > maxFiles {
 		return nil, 0, fmt.Errorf("registry key %s: %d files; at most %d are allowed", e.Key, len(s.Files), maxFiles)
 	}
 	return s, e.Mod, nil

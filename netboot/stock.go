@@ -87,6 +87,31 @@ func (s *stock) modules(c config.Netboot, release string) string {
 	return filepath.Join(s.root, "/lib/modules", release)
 }
 
+// describe completes the description of an initramfs for the settings and a class, and returns its stamp.
+func (s *stock) describe(c config.Netboot, class string, conf initramfs.Config) (initramfs.Config, string, error) {
+	kernel, modules, err := s.kernel(c)
+	if err != nil {
+		return conf, "", err
+	}
+	conf.Kernel, conf.Tree, conf.Root = kernel, modules, s.root
+	if class != "" {
+		conf.Classes = []string{class}
+	}
+	conf.Firmware, conf.Microcode = filepath.Join(s.root, "/lib/firmware"), class != "vm"
+	conf.Classes, conf.Programs = slices.Concat(conf.Classes, c.Classes), slices.Clone(conf.Programs)
+	for _, path := range c.Include {
+		conf.Programs = append(conf.Programs, initramfs.Program{Source: path})
+	}
+	stamp, err := stampOf(conf)
+	return conf, stamp, err
+}
+
+// stamped reports whether a stamp file has this content.
+func (s *stock) stamped(name, stamp string) bool {
+	old, err := os.ReadFile(s.path(name))
+	return err == nil && string(old) == stamp
+}
+
 // make makes kernel and initramfs from what is installed on this machine, or the
 // initramfs of a class, unless they were made of the same before.
 func (s *stock) make(ctx context.Context, c config.Netboot, class string,
@@ -94,63 +119,85 @@ func (s *stock) make(ctx context.Context, c config.Netboot, class string,
 	if s.given() {
 		return built, false, nil
 	}
-	kernel, modules, err := s.kernel(c)
-	if err != nil {
+	conf, stamp, err := s.describe(c, class, conf)
+	if err != nil || s.stamped(classStamp(class), stamp) {
 		return built, false, err
 	}
-	conf.Kernel, conf.Tree, conf.Root = kernel, modules, s.root
-	if class != "" {
-		conf.Classes = []string{class}
-	}
-	conf.Firmware, conf.Microcode = filepath.Join(s.root, "/lib/firmware"), class != "vm"
-	conf.Classes = append(slices.Clone(conf.Classes), c.Classes...)
-	for _, path := range c.Include {
-		conf.Programs = append(conf.Programs, initramfs.Program{Source: path})
-	}
-	stamp, err := stampOf(conf)
-	if err != nil {
-		return built, false, err
-	}
-	if old, err := os.ReadFile(s.path(classStamp(class))); err == nil && string(old) == stamp {
-		return built, false, nil
-	}
-	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return built, false, err
-	}
-	if err := os.Remove(s.path(classStamp(class))); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return built, false, err
-	}
+	set := fileSet{initramfs: classImage(class), stamp: classStamp(class)}
 	if class == "" {
+		set.kernel = kernelName
+	}
+	built, err = s.build(ctx, conf, set, stamp)
+	return built, err == nil, err
+}
+
+// fileSet names the files of one build. A class has no kernel of its own.
+type fileSet struct{ kernel, initramfs, stamp string }
+
+// build makes a set of files. The old ones stay until the new ones are complete.
+func (s *stock) build(ctx context.Context, conf initramfs.Config, set fileSet,
+	stamp string) (built initramfs.Result, err error) {
+	const newKernel, newImage = "new-vmlinuz", "new-initrd.img"
+	if err := os.MkdirAll(s.dir, 0o700); err != nil {
+		return built, err
+	}
+	defer func() { _ = s.remove(newKernel, newImage) }() // or the next build replaces them
+	if built, err = initramfs.Build(ctx, conf, s.path(newImage)); err != nil {
+		return built, err
+	}
+	if set.kernel != "" {
+		b, err := os.ReadFile(conf.Kernel)
+		if err == nil {
+			err = whole.Write(s.path(newKernel), 0o600, b)
+		}
+		if err != nil {
+			return built, err
+		}
+	}
+	return built, s.install(fileSet{kernel: newKernel, initramfs: newImage}, set, stamp)
+}
+
+// install renames a complete set of files. Until that is done, neither set has a stamp.
+func (s *stock) install(from, to fileSet, stamp string) error {
+	if err := errors.Join(s.remove(from.stamp, to.stamp), whole.SyncDir(s.dir)); err != nil {
+		return err
+	}
+	if to.kernel == kernelName {
 		for _, c := range initramfs.Classes() { // they are of what was before
 			if err := s.drop(c); err != nil {
-				return built, false, err
+				return err
 			}
 		}
 	}
-	if built, err = initramfs.Build(ctx, conf, s.path(classImage(class))); err != nil {
-		return built, false, err
+	names := map[string]string{to.initramfs: from.initramfs}
+	if to.kernel != "" {
+		names[to.kernel] = from.kernel
 	}
-	made := []string{classImage(class)}
-	if class == "" {
-		b, err := os.ReadFile(kernel)
-		if err == nil {
-			err = whole.Write(s.path(kernelName), 0o600, b)
+	for name, old := range names {
+		if err := os.Rename(s.path(old), s.path(name)); err != nil {
+			return err
 		}
-		if err != nil {
-			return built, false, err
-		}
-		made = append(made, kernelName)
 	}
-	// They are right, having just been made: who serves them need not look into them.
-	for _, name := range made {
+	// They are right, having been made here: who serves them need not look into them.
+	for name := range names {
 		e, err := loader.File(s.path(name), nil)
 		if err != nil {
-			return built, false, err
+			return err
 		}
 		s.known.put(name, e)
 	}
 	s.writeSums()
-	return built, true, whole.Write(s.path(classStamp(class)), 0o600, []byte(stamp))
+	return whole.Write(s.path(to.stamp), 0o600, []byte(stamp))
+}
+
+// remove deletes files that may be missing.
+func (s *stock) remove(names ...string) (err error) {
+	for _, name := range names {
+		if name != "" {
+			err = errors.Join(err, os.RemoveAll(s.path(name)))
+		}
+	}
+	return err
 }
 
 // stampOf describes what an initramfs is made of: its description, and size and
@@ -256,7 +303,7 @@ func (s *stock) collect() (map[string]loader.Entry, error) {
 
 func loaderNames() []string {
 	return []string{loader.Undionly, loader.SNPOnly, loader.IPXE, loader.SNPOnlyARM, loader.Pxelinux, loader.LPxelinux,
-		loader.Ldlinux, loader.StubX64}
+		loader.Ldlinux, loader.StubX64, loader.Shim, loader.GRUB}
 }
 
 // listFiles describes entries.

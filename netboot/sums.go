@@ -76,7 +76,7 @@ func (s *stock) writeSums() {
 	}
 	var text strings.Builder
 	news := false
-	for _, name := range slices.Concat([]string{kernelName, initramfsName}, classImages(), loaderNames()) {
+	for _, name := range slices.Concat(imageNames(), classImages(), loaderNames()) {
 		e, _, _ := s.known.get(name)
 		old, stands := s.unchanged(sums[name], written)
 		switch {
@@ -92,6 +92,10 @@ func (s *stock) writeSums() {
 	if news {
 		_ = whole.Write(s.path(sumsName), 0o600, []byte(text.String()))
 	}
+}
+
+func imageNames() []string {
+	return []string{kernelName, initramfsName, previousKernel, previousInitramfs}
 }
 
 func classImages() (names []string) {

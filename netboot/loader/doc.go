@@ -2,8 +2,8 @@
 // initramfs images before they are offered, generates scripts, kernel command lines and unified kernel images, and
 // collects them by name in a Tree.
 //
-// ssi bundles no third-party boot code: iPXE, PXELINUX and the systemd stub are read at run time from their Debian
-// packages (Find).
+// ssi bundles no third-party boot code: iPXE, PXELINUX, shim, GRUB and the systemd stub are read at run time from
+// their Debian packages (Find).
 //
 // A Tree is immutable. A requested name is looked up byte for byte in a map and is never used as a file system path.
 // An entry refers to a host file, which is read in full, verified and hashed (SHA-256) when the entry is created. If

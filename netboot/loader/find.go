@@ -41,6 +41,8 @@ const (
 	Ldlinux    = "ldlinux.c32"        // its second half
 	StubX64    = "linuxx64.efi.stub"  // for unified kernel images; not for booting from
 	StubARM64  = "linuxaa64.efi.stub" //
+	Shim       = "shimx64.efi"        // signed for Secure Boot; it fetches GRUB by this name
+	GRUB       = "grubx64.efi"        // signed by the distribution, as its kernels are
 )
 
 // Loader is a boot loader, or a part of one.
@@ -61,6 +63,8 @@ func Find(root string) (found []Loader) {
 		{SNPOnlyARM, UEFIarm64, "usr/lib/ipxe/snponly-arm64.efi"},
 		{SNPOnlyARM, UEFIarm64, "usr/lib/ipxe/ipxe-arm64.efi"},
 		{SNPOnlyARM, UEFIarm64, "usr/lib/ipxe/arm64-efi/snponly.efi"},
+		{Shim, UEFIx64, ShimPath},
+		{GRUB, UEFIx64, GRUBPath},
 		{Pxelinux, BIOS, "usr/lib/PXELINUX/pxelinux.0"},
 		{LPxelinux, BIOS, "usr/lib/PXELINUX/lpxelinux.0"},
 		{Ldlinux, BIOS, "usr/lib/syslinux/modules/bios/ldlinux.c32"},
