@@ -73,7 +73,7 @@ vproc/migrate                                        # process migration
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there
 vproc                                                # the process space: its front door
 init/boot                                            # from power-on to the roles
-init/world                                           # the services of the distribution
+init/world init/bootdisk                             # the services of the distribution; kernels on the boot disk
 node/host                                            # what a node does for its machine
 libcluster                                           # the cluster's system calls, for programs of users
 applet                                               # commands

@@ -69,6 +69,7 @@ func roleEntries() []applet.Entry {
 			func([]string) int { return ended(upgrade.PreflightRole, node.RunPreflight(version)) }),
 		role("bootfiles", "builds the network boot files", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
+		role(node.BootDiskRole, "copies the kernel of the shared root to the boot disk", some, node.RunBootDisk),
 		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),
 		lasting("cfs", "the clients and servers of the cluster file system", runCFS),
 		lasting("iod", "IPC and devices of other nodes", func() int { return withState("iod", node.RunIOD) }),

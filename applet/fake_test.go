@@ -93,6 +93,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	})
 	d.handleMachines()
 	d.handlePorts()
+	d.handleKernels()
 	d.handleSharedSockets()
 	d.handleDevices()
 	d.handleCFS()

@@ -94,6 +94,8 @@ func clusterEntries() []Entry {
 			NoLink: true},
 		{Name: "upgrade", Short: "upgrade ssi on all nodes while processes keep running", Group: GroupCluster,
 			New: newUpgrade, NoLink: true},
+		{Name: "kernel", Short: "show and update the kernels that machines boot", Group: GroupCluster, New: newKernel,
+			NoLink: true},
 		{Name: "config", Short: "check the configuration", Group: GroupCluster, New: newConfig, NoLink: true},
 		{Name: "reload", Short: "apply ssi.toml on all nodes", Group: GroupCluster, New: newReload, NoLink: true},
 

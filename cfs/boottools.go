@@ -11,6 +11,7 @@ import (
 
 	"ssi/cfs/internal/catalog"
 	"ssi/cfs/mounts"
+	"ssi/cluster/registry"
 	"ssi/internal/whole"
 )
 
@@ -21,7 +22,7 @@ const toolDir = "/run/ssi/sbin"
 // from the root. Those programs inspect the disks of the machine that they run on.
 func installBootTools(root catalog.Location) error {
 	if root.OnStorage() {
-		return writeTools(`echo "NAME skipped: no machine boots from this root; see takeover.md of ssi" >&2`)
+		return writeTools(`/sbin/ssi kernel --update </dev/null >&2 || true`) // one bad disk must not stop dpkg
 	}
 	dir := "/usr/sbin"
 	if root.CFS {
@@ -46,4 +47,10 @@ func writeTools(command string) error {
 		err = errors.Join(err, whole.Write(filepath.Join(toolDir, name), 0o755, []byte(script)))
 	}
 	return err
+}
+
+// OnStorage reports whether the shared root is on a disk with a [[storage]] table, from which no machine boots.
+func OnStorage(view registry.View) bool {
+	root, err := catalog.ReadRoot(view)
+	return err == nil && root.OnStorage()
 }

@@ -169,6 +169,8 @@ func (n *role) assemble() (a *assembly, err error) {
 		boot.Work(ctx)
 	}})
 
+	a.addKernels(local, space.InView, boot)
+
 	a.add(Part{Name: "links", Run: func(ctx context.Context) error {
 		self.TellLinks(ctx, c)
 		return nil

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs"
+	"ssi/init/bootdisk"
 	"ssi/internal/sys"
 	"ssi/netboot"
 	"ssi/netboot/initramfs"
@@ -68,8 +69,22 @@ func RunBootFiles(args []string, describe func() initramfs.Config) int {
 		}
 		what.Programs = append(what.Programs, initramfs.Program{Source: path})
 	}
-	built, news, err := netboot.MakeFiles(ctx, filepath.Join(cfg.StateDir, bootFilesDir), "/",
-		cfg.Netboot, class, what)
+	dir, settings, previous := filepath.Join(cfg.StateDir, bootFilesDir), cfg.Netboot, ""
+	if r, err := bootdisk.Read(cfg.StateDir); err != nil {
+		log.Warn("machines boot the running kernel", "err", err)
+	} else if kind, _ := cfs.KindNow(cfg); cfs.Takes(kind) && settings.Kernel+settings.Modules == "" {
+		settings.Kernel, previous = r.Next, r.Fallback
+	}
+	if class == "" {
+		if err := netboot.MakePrevious(ctx, dir, "/", settings, previous, what); err != nil {
+			log.Warn("diskless machines have no previous kernel to fall back to", "err", err)
+		}
+	}
+	built, news, err := netboot.MakeFiles(ctx, dir, "/", settings, class, what)
+	if err != nil && settings.Kernel != cfg.Netboot.Kernel && class == "" && ctx.Err() == nil {
+		log.Error("machines boot the running kernel", "err", err)
+		built, news, err = netboot.MakeFiles(ctx, dir, "/", cfg.Netboot, class, what)
+	}
 	if err != nil {
 		log.Error("bootfiles", "err", err)
 		return 1

@@ -1,12 +1,12 @@
 package install
 
 import (
-	"cmp"
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
+
+	"ssi/init/bootdisk"
 )
 
 // grubScript makes the entry from the first one of Debian's own script, so that
@@ -107,7 +107,7 @@ func systemdBoot(d *disk, dir string) (text, from string) {
 		if err != nil || !regexp.MustCompile(`(?m)^linux[ \t]`).Match(b) {
 			continue
 		}
-		if from == "" || compareVersions(name, from) > 0 {
+		if from == "" || bootdisk.Compare(name, from) > 0 {
 			best, from = string(b), name
 		}
 	}
@@ -183,22 +183,4 @@ func extlinuxEntry(text string, asDefault bool) (changed string, ok bool) {
 		text = regexp.MustCompile(`(?mi)^default[ \t].*$`).ReplaceAllString(text, "default ssi")
 	}
 	return text + "\nlabel ssi\n" + out.String(), true
-}
-
-// compareVersions compares names like 6.9.1 and 6.12.3, numbers as numbers.
-func compareVersions(a, b string) int {
-	split := regexp.MustCompile(`[0-9]+|[^0-9]+`)
-	as, bs := split.FindAllString(a, -1), split.FindAllString(b, -1)
-	for i := range min(len(as), len(bs)) {
-		x, errX := strconv.Atoi(as[i])
-		y, errY := strconv.Atoi(bs[i])
-		c := cmp.Compare(as[i], bs[i])
-		if errX == nil && errY == nil {
-			c = cmp.Compare(x, y)
-		}
-		if c != 0 {
-			return c
-		}
-	}
-	return cmp.Compare(len(as), len(bs))
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/init/bootdisk"
 	"ssi/internal/testkit"
 
 	"github.com/google/go-cmp/cmp"
@@ -107,7 +108,7 @@ func TestCompareVersions(t *testing.T) {
 	ordered := []string{"", "6.1.0-9", "6.1.0-30", "6.9.1", "6.12.3-amd64", "6.12.48", "10.0"}
 	for i, a := range ordered {
 		for j, b := range ordered {
-			if got := compareVersions(a, b); got < 0 != (i < j) || got > 0 != (i > j) {
+			if got := bootdisk.Compare(a, b); got < 0 != (i < j) || got > 0 != (i > j) {
 				t.Errorf("%q to %q: %d", a, b, got)
 			}
 		}

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/init/bootdisk"
 )
 
 // The oldest kernel that is known to have everything (DESIGN: where it runs).
@@ -56,7 +58,7 @@ func checkKernel(d *disk, o Options) (problems []string) {
 	newest := ""
 	for _, name := range d.list("/boot") {
 		release, ok := strings.CutPrefix(name, "vmlinuz-")
-		if ok && (newest == "" || compareVersions(release, newest) > 0) {
+		if ok && (newest == "" || bootdisk.Compare(release, newest) > 0) {
 			newest = release
 		}
 	}

@@ -48,6 +48,7 @@ func methods() []method {
 		{MethodCFSMove, CFSMoveParams{}, struct{}{}},
 		{MethodSnapshot, SnapshotParams{}, Snapshot{}},
 		{MethodConfigCheck, ConfigParams{}, ConfigStatus{}}, {MethodConfigReload, ConfigParams{}, struct{}{}},
+		{MethodKernelStatus, KernelParams{}, KernelStatus{}},
 		{MethodUpgradeStatus, UpgradeParams{}, UpgradeStatus{}}, {MethodUpgradeStage, UpgradeParams{}, struct{}{}},
 		{MethodUpgradeSwitch, UpgradeParams{}, struct{}{}},
 		{MethodFacts, struct{}{}, Facts{}}, {MethodSupport, SupportParams{}, SupportFiles{}},

@@ -44,7 +44,7 @@ func LastingRoles() []string { return []string{"init", "node", "mount", "spawn",
 // /proc, and what a program does to all processes does not reach them.
 func PassingRoles() []string {
 	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam",
-		"cfs", "hook", "iod", "preflight"}
+		"cfs", "hook", "iod", "preflight", "bootdisk"}
 }
 
 // RoleOf is which of LastingRoles, cfs and iod a process is, or "". The caller is a role, of any version.
