@@ -11,6 +11,8 @@ import (
 	"path"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/retry"
 	"ssi/netboot/loader"
 )
@@ -20,6 +22,7 @@ const (
 	dialTime    = 4 * time.Second  // for the connection
 	headTime    = 10 * time.Second // from the request to the first byte
 	mirrorPause = 5 * time.Second  // after a failure
+	spareRoom   = 16 << 20         // bytes that stay free
 )
 
 // Mirror keeps the boot files here, as long as this node may hold init: until ctx
@@ -92,6 +95,7 @@ func (s *Service) fetchAll(ctx context.Context, shared *Shared) error {
 	s.stock.known.expect(shared)
 	client := s.newClient()
 	defer client.CloseIdleConnections()
+	s.stock.keepPrevious(shared.Files)
 	var errs []error
 	for _, f := range shared.Files {
 		if f.Name != path.Base(f.Name) || !isBootFile(f.Name) || f.Size > loader.MaxImage {
@@ -99,6 +103,10 @@ func (s *Service) fetchAll(ctx context.Context, shared *Shared) error {
 			continue
 		}
 		if s.stock.has(f) {
+			continue
+		}
+		if err := checkRoom(s.Dir, f); err != nil {
+			errs = append(errs, err)
 			continue
 		}
 		e, err := fetch(ctx, client, "http://"+shared.Server+"/"+f.Name, s.stock.path(f.Name), f)
@@ -114,6 +122,15 @@ func (s *Service) fetchAll(ctx context.Context, shared *Shared) error {
 	}
 	s.stock.writeSums()
 	return errors.Join(errs...)
+}
+
+// checkRoom refuses a file that would fill the disk, which also holds the node's state.
+func checkRoom(dir string, f File) error {
+	var st unix.Statfs_t
+	if unix.Statfs(dir, &st) == nil && st.Blocks > 0 && int64(st.Bfree)*st.Bsize < f.Size+spareRoom { // ramfs has none
+		return fmt.Errorf("%s has no room for %s: it needs %d MiB", dir, f.Name, (f.Size+spareRoom)>>20)
+	}
+	return nil
 }
 
 // newClient is for one server, which may be gone without a word.

@@ -68,6 +68,17 @@ func MakePrevious(ctx context.Context, dir, root string, c config.Netboot, relea
 	return nil
 }
 
+// keepPrevious saves a mirror the download of files that have become the previous ones. Its caller checks them.
+func (s *stock) keepPrevious(files []File) {
+	current := map[string]string{previousKernel: kernelName, previousInitramfs: initramfsName}
+	for _, f := range files {
+		name, ok := current[f.Name]
+		if ok && !s.has(f) && s.has(File{Name: name, Sum: f.Sum}) && s.remove(f.Name) == nil {
+			_ = os.Link(s.path(name), s.path(f.Name)) // or it is fetched
+		}
+	}
+}
+
 // addPrevious adds the previous kernel, if this node has made it (own) or the cluster lists it.
 func (t *term) addPrevious(own bool) {
 	if own {

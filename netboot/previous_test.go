@@ -2,8 +2,10 @@ package netboot
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -75,6 +77,19 @@ func TestPreviousIsReused(t *testing.T) {
 	expect("1", "", "1", "1", "", "")
 	if _, news, err := MakeFiles(t.Context(), s.dir, s.root, config.Netboot{Kernel: "1"}, "", initramfs.Config{}); news || err != nil {
 		t.Errorf("the files were built again: %v", err)
+	}
+}
+
+func TestMirrorKeepsPrevious(t *testing.T) {
+	s := New(Config{Dir: t.TempDir()})
+	testkit.WriteFile(t, s.stock.path(kernelName), "old", 0o600)
+	old := File{Name: previousKernel, Size: 3, Sum: fmt.Sprintf("%x", sha256.Sum256([]byte("old")))}
+	testkit.Must(t, s.fetchAll(t.Context(), &Shared{Files: []File{old}})) // there is no server
+	if got, _ := os.ReadFile(s.stock.path(previousKernel)); string(got) != "old" {
+		t.Errorf("got %q", got)
+	}
+	if checkRoom(s.Dir, File{Size: 1 << 60}) == nil {
+		t.Error("a file larger than the disk is accepted")
 	}
 }
 
