@@ -31,6 +31,8 @@ type Machines struct {
 	// Interfaces, if set, returns further [[interface]] tables for a DirectNode.
 	Interfaces func(node int) string
 
+	BootFilesLog string // what `ssi bootfiles` logged when it built the first machine's boot files
+
 	services bool // Site.Services
 }
 
@@ -75,7 +77,7 @@ func (m *Machines) DirectNode(n int, change ...func(*vm.Spec)) *vmtest.Machine {
 	}
 	return m.NetbootNode(n, append(change, func(s *vm.Spec) {
 		s.Boot, s.Kernel, s.Disks = vm.BootKernel, m.Kernel.ELF, append(s.Disks, vm.Disk{Path: state})
-		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell"
+		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell " + s.Append
 		s.Initrd = m.plainInitramfs(
 			initramfs.File{Path: config.Path, Data: settings},
 			initramfs.File{Path: "/etc/ssi/join", Data: []byte(token), Mode: 0o600},

@@ -143,7 +143,8 @@ func NewSite(t *testing.T, s Site) (m *Machines, disk vm.Disk) {
 		if s.Direct {
 			return disableNetboot(dir)
 		}
-		return makeBootFiles(t.Context(), dir, m.Kernel)
+		m.BootFilesLog, err = makeBootFiles(t.Context(), dir, m.Kernel)
+		return err
 	})
 	if s.Direct {
 		m.Initrd = m.plainInitramfs()
@@ -165,15 +166,15 @@ func disableNetboot(root string) error {
 
 // makeBootFiles builds the network boot files in the first machine's root, which saves building them on its emulated
 // CPU. The machine still builds the initramfs of a hardware class itself.
-func makeBootFiles(ctx context.Context, root string, kernel vmtest.Kernel) error {
+func makeBootFiles(ctx context.Context, root string, kernel vmtest.Kernel) (log string, err error) {
 	config := filepath.Join(root, "etc/ssi/ssi.toml")
 	text, err := os.ReadFile(config)
 	if err != nil {
-		return err
+		return "", err
 	}
 	// The machine's kernel differs from the host's.
 	if err := os.WriteFile(config, fmt.Appendf(text, "kernel = %q\n", kernel.Version), 0o644); err != nil {
-		return err
+		return "", err
 	}
 	// ssi detects changed inputs by their modification times, which mke2fs truncates to seconds.
 	modules := filepath.Join("lib/modules", kernel.Version)
@@ -182,19 +183,19 @@ func makeBootFiles(ctx context.Context, root string, kernel vmtest.Kernel) error
 		path := filepath.Join(root, name)
 		info, err := os.Stat(path)
 		if err != nil {
-			return err
+			return "", err
 		}
 		if err := os.Chtimes(path, time.Time{}, info.ModTime().Truncate(time.Second)); err != nil {
-			return err
+			return "", err
 		}
 	}
 	// ssi needs /proc to find its own executable.
 	out, err := exec.CommandContext(ctx, "unshare", "--fork", "--pid", "--mount-proc", "--root="+root,
 		"/sbin/ssi", "bootfiles").CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("ssi bootfiles: %w: %s", err, out)
+		return "", fmt.Errorf("ssi bootfiles: %w: %s", err, out)
 	}
-	return os.WriteFile(config, text, 0o644)
+	return string(out), os.WriteFile(config, text, 0o644)
 }
 
 // UseKernel selects the kernel for machines with a disk that start from now on.
