@@ -123,7 +123,7 @@ func (k *kernels) run(ctx context.Context) {
 			}
 		}
 		if report.Wrong != "" && ctx.Err() == nil {
-			k.log.Warn(report.Wrong, "op", "kernel")
+			k.log.Warn("the kernel needs attention", "op", "kernel", "err", report.Wrong)
 		}
 
 		k.stateMu.Lock()
