@@ -31,7 +31,7 @@ backup/pax backup/pull                               # archives; how a snapshot 
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
-cfs/internal/stall                                   # detects hung disks
+cfs/internal/stall cfs/internal/blockdev             # detects hung disks; what a block device is built on
 cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs/internal/catalog                                 # the registry records of the root and mounts
 cfs/internal/kernelnet cfs/internal/supervise        # addresses and the tunnel; control of the cfs daemon

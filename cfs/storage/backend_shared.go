@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/blockdev"
 	"ssi/cfs/mounts"
 	"ssi/cfs/reserve"
 	"ssi/cluster"
@@ -30,11 +31,11 @@ func (sharedBackend) initialDevice(_ context.Context, table api.Storage) (string
 
 // serial makes the only check of volumes. One that e6d5524d has reserved must remain available.
 func (sharedBackend) serial(_, device string) (string, error) {
-	dir, err := blockDirOf(device)
+	dir, err := blockdev.Of(device)
 	if err != nil {
 		return "", err
 	}
-	return dir.serial(), dir.checkExclusive()
+	return dir.Serial(), dir.CheckExclusive()
 }
 
 func (s sharedBackend) claim(_ context.Context, info api.MountInfo, device string) error {
@@ -72,7 +73,7 @@ func takeDisk(k reserve.Keys, d reserve.Disk, info api.MountInfo) error {
 
 // unregisteredPath returns a path of a served disk over which this node cannot write, or "".
 func (s sharedBackend) unregisteredPath(info api.MountInfo) string {
-	dir, err := blockDirOf(filepath.Join(mounts.DeviceDir, info.Source))
+	dir, err := blockdev.Of(filepath.Join(mounts.DeviceDir, info.Source))
 	if err != nil { // the server notices that the disk is gone
 		return ""
 	}
@@ -119,10 +120,10 @@ func (s sharedBackend) reserve(disk api.SharedDisk, device string, do func(reser
 
 // unitOf returns the whole disk that contains device, which is the unit of reservation, and its name.
 func unitOf(device string) (_ reserve.Disk, name string, err error) {
-	dir, err := blockDirOf(device)
+	dir, err := blockdev.Of(device)
 	if err != nil {
 		return nil, "", err
 	}
-	disk, name := dir.reservable(device)
-	return disk, name, dir.checkOnlyPartition()
+	disk, name := dir.Reservable(device)
+	return disk, name, dir.CheckOnlyPartition()
 }

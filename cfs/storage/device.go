@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/internal/blockdev"
 	"ssi/cfs/mounts"
 	"ssi/cfs/rpc"
 	"ssi/internal/api"
@@ -64,7 +65,7 @@ func candidates(disk api.SharedDisk) ([]string, error) {
 		if err != nil || len(holders) > 0 || slices.Contains(numbers, number) {
 			continue
 		}
-		if dir, err := blockDirOf(device); !disk.Reserved() || err == nil && dir.serial() == disk.Serial {
+		if dir, err := blockdev.Of(device); !disk.Reserved() || err == nil && dir.Serial() == disk.Serial {
 			found, numbers = append(found, device), append(numbers, number)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"ssi/cfs/internal/blockdev"
 	"ssi/cfs/reserve"
 )
 
@@ -21,8 +22,8 @@ type pathWatch struct {
 // watchedDisk is used only by the mover of its disk.
 type watchedDisk struct {
 	tenure     uint32
-	registered map[blockDir]bool // the paths that were found registered in that epoch
-	next       time.Time         // limits the epochs that a path causes if it cannot be registered
+	registered map[blockdev.Dir]bool // the paths that were found registered in that epoch
+	next       time.Time             // limits the epochs that a path causes if it cannot be registered
 }
 
 func (w *pathWatch) disk(keys reserve.Keys) *watchedDisk {
@@ -38,24 +39,24 @@ func (w *pathWatch) disk(keys reserve.Keys) *watchedDisk {
 }
 
 // findUnregistered returns a working path of a device that lacks the epoch's registration, or "".
-func (w *pathWatch) findUnregistered(dir blockDir, keys reserve.Keys, tenure uint32, now time.Time) string {
+func (w *pathWatch) findUnregistered(dir blockdev.Dir, keys reserve.Keys, tenure uint32, now time.Time) string {
 	d := w.disk(keys)
-	if !dir.onMultipath() || now.Before(d.next) {
+	if !dir.OnMultipath() || now.Before(d.next) {
 		return ""
 	}
 	known := d.registered
 	if d.tenure != tenure {
 		known = nil
 	}
-	d.tenure, d.registered = tenure, map[blockDir]bool{} // a path that returns is checked again
-	for _, path := range dir.paths() {
+	d.tenure, d.registered = tenure, map[blockdev.Dir]bool{} // a path that returns is checked again
+	for _, path := range dir.Paths() {
 		var err error
 		if !known[path] {
-			err = keys.Confirm(reserve.Device(path.device()), tenure)
+			err = keys.Confirm(reserve.Device(path.Device()), tenure)
 		}
 		if d.registered[path] = err == nil; errors.Is(err, reserve.ErrConflict) {
 			d.next = now.Add(retryDelay)
-			return path.device()
+			return path.Device()
 		}
 	}
 	return ""

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/internal/blockdev"
 	"ssi/cfs/reserve"
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
@@ -73,7 +74,7 @@ func checkMultipathFencing(t *testing.T, a, b string) {
 	setState := func(path, state string) {
 		testkit.Must(t, os.WriteFile("/sys/block/"+path+"/device/state", []byte(state+"\n"), 0))
 	}
-	dir, err := blockDirOf(b)
+	dir, err := blockdev.Of(b)
 	testkit.Must(t, err)
 	watch, now := &pathWatch{}, time.Now()
 	expectUnregistered := func(tenure uint32, want string) {

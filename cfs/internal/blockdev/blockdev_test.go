@@ -1,4 +1,4 @@
-package storage
+package blockdev
 
 import (
 	"fmt"
@@ -73,13 +73,13 @@ func TestUnitOfADevice(t *testing.T) {
 		"first":    "/dev/first shares /dev/sdh with other volumes",
 		"striped":  "/dev/striped is built on several devices",
 	} {
-		dir := blockDir(filepath.Join(root, name))
-		disk, _ := dir.reservable("/dev/x")
-		got := fmt.Sprint(disk, " ", dir.serial())
+		dir := Dir(filepath.Join(root, name))
+		disk, _ := dir.Reservable("/dev/x")
+		got := fmt.Sprint(disk, " ", dir.Serial())
 		if m, is := disk.(*reserve.Multipath); is {
-			got = fmt.Sprint(m.Paths, " ", dir.serial())
+			got = fmt.Sprint(m.Paths, " ", dir.Serial())
 		}
-		if err := dir.checkExclusive(); err == nil && got != want || err != nil && !strings.HasPrefix(err.Error(), want) {
+		if err := dir.CheckExclusive(); err == nil && got != want || err != nil && !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%s: %q, %v; want %q", name, got, err, want)
 		}
 	}
