@@ -105,7 +105,7 @@ func (d *daemon) startServer(m Mount) error {
 	config := server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir), Heirs: func() bool {
 		now, _ := d.current().Mount(m.Name())
 		return now.Shared.Reserved()
-	}}
+	}, Rejects: func() bool { return hasUnregisteredPath(m) }}
 	if m.Shared.UUID != "" { // between two mounts here, another machine may have had it, and lost its power
 		var st unix.Statx_t
 		boot, err := sys.BootID()

@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"slices"
 	"time"
 
+	"ssi/cfs/internal/blockdev"
 	"ssi/cfs/internal/stall"
+	"ssi/cfs/reserve"
 )
 
 // DeviceDir has a link to the device of each served disk.
@@ -34,4 +37,12 @@ func suspended(m Mount) bool {
 	device, found := mirrorDevice(m)
 	s, _ := device.State() // the node daemon reports errors
 	return found && s.Suspended
+}
+
+// hasUnregisteredPath reports whether a served multipath disk has a path that its reservation rejects.
+func hasUnregisteredPath(m Mount) bool {
+	dir, err := blockdev.Of(filepath.Join(DeviceDir, m.Name()))
+	return err == nil && dir.OnMultipath() && slices.ContainsFunc(dir.Paths(), func(path blockdev.Dir) bool {
+		return reserve.Unregistered(reserve.Device(path.Device()))
+	})
 }

@@ -17,8 +17,8 @@ import (
 
 // Of include/uapi/linux/pr.h.
 const (
-	iocRegister, iocReserve, iocPreemptAbort = 0x401870c8, 0x401070c9, 0x401870cc
-	registrantsOnly, ignoreKey               = 3, 1
+	iocRegister, iocReserve, iocRelease, iocPreemptAbort = 0x401870c8, 0x401070c9, 0x401070ca, 0x401870cc
+	registrantsOnly, ignoreKey                           = 3, 1
 )
 
 // StatusConflict is that of SCSI for ErrConflict, which the kernel gives for NVMe, too.
@@ -77,6 +77,8 @@ func (c Command) ioctl() (request uintptr, arg []byte) {
 		rest[0] = ignoreKey
 	case Reserve:
 		request, keys, rest[0] = iocReserve, keys[1:], registrantsOnly
+	case Release:
+		request, keys, rest[0] = iocRelease, keys[1:], registrantsOnly
 	case Preempt: // whose old_key is the caller's own
 		request, keys, rest[0] = iocPreemptAbort, []uint64{c.Key, c.Old}, registrantsOnly
 	}

@@ -57,3 +57,41 @@ func best(results []error) error {
 	}
 	return results[0]
 }
+
+// Unregistered reports whether a SCSI path has no registration. It changes nothing, and needs no key.
+func Unregistered(path Disk) bool { return path.Do(Command{Op: Register}) == nil }
+
+// uselessPaths returns the paths of a reserved disk that cannot write although they are registered. Such a path is not
+// the holder, and is refused a release that would do nothing.
+//
+// The target of Linux rejects a second session of the holder in the same portal group. It also forgets that a session
+// is registered when it removes the key of an earlier session (DEF_PR_REG_ACTIVE in drivers/target/target_core_pr.c).
+func (k Keys) uselessPaths(d Disk, tenure uint32) []Disk {
+	m, is := d.(*Multipath)
+	if !is {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(m.Paths), func(path Disk) bool {
+		return !errors.Is(path.Do(Command{Op: Reserve, Key: k.Of(tenure)}), ErrConflict) ||
+			!errors.Is(path.Do(Command{Op: Release, Key: k.Of(tenure)}), ErrConflict)
+	})
+}
+
+// repairPaths registers the useless paths anew, and fails if that does not help.
+func (k Keys) repairPaths(d Disk, tenure uint32) error {
+	useless := k.uselessPaths(d, tenure)
+	if len(useless) == 0 {
+		return nil
+	}
+	for _, path := range useless {
+		_ = path.Do(Command{Op: Register, Old: k.Of(tenure)}) // the checks below tell
+		_ = path.Do(Command{Op: Replace, Key: k.Of(tenure)})
+	}
+	if err := k.hold(d, tenure, tenure); err != nil { // a later tenure may have begun
+		return err
+	}
+	if len(k.uselessPaths(d, tenure)) > 0 {
+		return ErrUselessPath
+	}
+	return nil
+}

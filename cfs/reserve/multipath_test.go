@@ -106,3 +106,48 @@ func TestAllPathsDown(t *testing.T) {
 		t.Error("a machine without a path has taken the disk")
 	}
 }
+
+func TestUnregistered(t *testing.T) {
+	machines := threeMachines()
+	machines[0][1].down = true
+	if err := keys.Claim(multipath(machines[0])); err != nil {
+		t.Fatal(err)
+	}
+	late := machines[0][1]
+	if late.down = false; reserve.Unregistered(machines[0][0]) || !reserve.Unregistered(late) || late.writes() ||
+		late.unit.Registered() != 2 {
+		t.Error("the wrong paths are reported, or the question has changed the registrations")
+	}
+}
+
+// forgotten is a path whose registration the target ignores until it has been removed so many times.
+type forgotten struct {
+	simulated
+	removals int
+}
+
+func (p *forgotten) Do(c reserve.Command) error {
+	if c.Op == reserve.Register && c.Key == 0 {
+		p.removals--
+	}
+	if p.removals > 0 && p.unit.Holder() != 0 && c.Op != reserve.Register && c.Op != reserve.Replace {
+		return reserve.ErrConflict
+	}
+	return p.simulated.Do(c)
+}
+
+func TestPathThatCannotWrite(t *testing.T) {
+	u := &reservetest.Unit{}
+	second := &forgotten{simulated{u, 2}, 9}
+	disk := func() reserve.Disk { return &reserve.Multipath{Paths: []reserve.Disk{simulated{u, 1}, second}} }
+	if err := keys.Claim(disk()); !errors.Is(err, reserve.ErrUselessPath) || u.Registered() != 0 {
+		t.Errorf("claim: %v, and %d paths are registered", err, u.Registered())
+	}
+	if err := keys.Take(disk(), 1, 2); !errors.Is(err, reserve.ErrUselessPath) || u.Holder() != 1 {
+		t.Errorf("take: %v, and the holder is %d", err, u.Holder())
+	}
+	second.removals = 1
+	if err := keys.Take(disk(), 1, 3); err != nil || second.removals != 0 || u.Holder() != 1 || !second.writes() {
+		t.Errorf("take with a path that can be repaired: %v, and the holder is %d", err, u.Holder())
+	}
+}

@@ -16,6 +16,9 @@ var (
 	ErrNoAbort = errors.New("the disk lacks PREEMPT AND ABORT, so a dead server's writes could land after a takeover")
 	// ErrHeld says that the holder is no earlier tenure.
 	ErrHeld = errors.New("another machine has reserved the disk")
+	// ErrUselessPath says that the disk rejects the writes of a path that is registered.
+	ErrUselessPath = errors.New("the disk rejects a registered path; " +
+		"with the iSCSI target of Linux, use one portal of each portal group")
 )
 
 // Op is a service action of PERSISTENT RESERVE OUT.
@@ -27,6 +30,7 @@ const (
 	Replace            // REGISTER AND IGNORE EXISTING KEY
 	Reserve
 	Preempt // AND ABORT: who has Old loses that, the reservation and what it has under way
+	Release // does nothing unless this path is the holder
 )
 
 // Command is one of them, from the machine that has, or is to have, Key.
@@ -66,7 +70,13 @@ func (k Keys) Claim(d Disk) error {
 	if err := d.Do(Command{Op: Preempt, Key: key, Old: k.Of(math.MaxUint32)}); errors.Is(err, ErrUnsupported) {
 		return errors.Join(ErrNoAbort, k.Leave(d, 1))
 	}
-	return k.hold(d, 1, 1)
+	if err := k.hold(d, 1, 1); err != nil {
+		return err
+	}
+	if len(k.uselessPaths(d, 1)) > 0 {
+		return errors.Join(ErrUselessPath, k.Leave(d, 1))
+	}
+	return nil
 }
 
 // Take reserves a disk for a tenure. When it succeeds, those from since on have lost it, and no write of theirs is
@@ -81,7 +91,10 @@ func (k Keys) Take(d Disk, since, tenure uint32) error {
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
 	}
-	return k.hold(d, since, tenure)
+	if err := k.hold(d, since, tenure); err != nil {
+		return err
+	}
+	return k.repairPaths(d, tenure)
 }
 
 // Confirm returns ErrConflict unless a path is registered for a tenure. It changes nothing.

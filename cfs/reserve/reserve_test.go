@@ -155,7 +155,7 @@ func TestSCSI(t *testing.T) {
 	own := make([]uint64, len(kernel))
 	for i := range 300 {
 		n := random.IntN(len(kernel))
-		c := reserve.Command{Op: reserve.Op(random.IntN(4)), Key: own[n], Old: own[random.IntN(len(own))]}
+		c := reserve.Command{Op: reserve.Op(random.IntN(5)), Key: own[n], Old: own[random.IntN(len(own))]}
 		if c.Op == reserve.Register || c.Op == reserve.Replace {
 			c.Key = uint64(random.IntN(4)/3^1) * uint64(i+1)
 		} else if c.Key == 0 || c.Op == reserve.Preempt && (c.Old == 0 || c.Old == c.Key) {

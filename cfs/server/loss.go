@@ -7,8 +7,9 @@ import (
 )
 
 // doubt looks, after an error and before any client hears of it, whether the whole disk has failed: its cable is out,
-// or another node has fenced it. With Config.Heirs the server then falls silent for good, as if its node had died, and
-// the clients keep what the next one needs. The error of a single block is passed on.
+// another node has fenced it, or it has gained a path that cannot write yet.
+// With Config.Heirs the server then falls silent for good, as if its node had died, and the clients keep what the next
+// one needs. The error of a single block is passed on.
 func (s *Server) doubt(e unix.Errno) {
 	if !ofDisk(e) || s.lost.Load() || s.state < 0 || s.config.Heirs == nil || !s.config.Heirs() {
 		return
@@ -17,7 +18,13 @@ func (s *Server) doubt(e unix.Errno) {
 	if err == nil && e != unix.ESTALE { // which is too common to wait for the disk
 		err = unix.Fsync(s.state)
 	}
-	if err != nil && !errors.Is(err, unix.ENOSPC) {
+	if errors.Is(err, unix.ENOSPC) {
+		err = nil
+	}
+	if err == nil && e != unix.ESTALE && s.config.Rejects != nil && s.config.Rejects() { // the test took another path
+		err = errors.New("one of its paths is not registered")
+	}
+	if err != nil {
 		s.loseDisk(err)
 	}
 }

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -21,5 +23,22 @@ func TestCheckpointWaitsForCopies(t *testing.T) {
 			t.Errorf("with %v, a checkpoint returns %v; the server is silent: %v", result, err, s.Lost())
 		}
 		s.close()
+	}
+}
+
+// A disk that rejects one path passes the server's own test over another. Its errors must not reach programs.
+func TestRejectedPathLosesTheDisk(t *testing.T) {
+	dir, err := os.Open(t.TempDir())
+	testkit.Must(t, err)
+	defer dir.Close()
+	for _, rejects := range []bool{false, true} {
+		s := &Server{state: int(dir.Fd()), config: Config{Log: slog.New(slog.DiscardHandler),
+			Heirs: func() bool { return true }, Rejects: func() bool { return rejects }}}
+		if s.doubt(unix.ENOENT); s.Lost() {
+			t.Error("the disk is lost by ENOENT")
+		}
+		if s.doubt(unix.EIO); s.Lost() != rejects {
+			t.Errorf("a path is rejected: %v; the disk is lost: %v", rejects, s.Lost())
+		}
 	}
 }

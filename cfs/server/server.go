@@ -44,7 +44,9 @@ type Config struct {
 	// Replicate, if set, is called after each flush, with the state directory. It returns when the flushed data is on
 	// every copy of the disk that another server could use. If it fails, this server falls silent; see doubt.
 	Replicate func(dir int) error
-	Log       *slog.Logger
+	// Rejects reports whether the disk rejects the writes of one of this node's paths; it may be nil.
+	Rejects func() bool
+	Log     *slog.Logger
 }
 
 // Server serves one export.

@@ -39,7 +39,13 @@ func (sharedBackend) serial(_, device string) (string, error) {
 }
 
 func (s sharedBackend) claim(_ context.Context, info api.MountInfo, device string) error {
-	return s.reserve(info.Shared, device, reserve.Keys.Claim)
+	dir, err := blockdev.Of(device)
+	if err != nil {
+		return err
+	}
+	return s.reserve(info.Shared, device, func(k reserve.Keys, d reserve.Disk) error {
+		return s.paths.claim(dir, k, func() error { return k.Claim(d) })
+	})
 }
 
 func (sharedBackend) hasData(api.MountInfo, id.Node) bool { return true }

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ type watchedDisk struct {
 	tenure     uint32
 	registered map[blockdev.Dir]bool // the paths that were found registered in that epoch
 	next       time.Time             // limits the epochs that a path causes if it cannot be registered
+	useless    []blockdev.Dir        // the paths with which a claim has failed by reserve.ErrUselessPath
 }
 
 func (w *pathWatch) disk(keys reserve.Keys) *watchedDisk {
@@ -60,4 +62,18 @@ func (w *pathWatch) findUnregistered(dir blockdev.Dir, keys reserve.Keys, tenure
 		}
 	}
 	return ""
+}
+
+// claim calls f, unless that has failed with the same paths because one cannot write. The disk is mounted, and every
+// attempt would make writes fail for a moment.
+func (w *pathWatch) claim(dir blockdev.Dir, keys reserve.Keys, f func() error) error {
+	d, paths := w.disk(keys), dir.Paths()
+	if d.useless != nil && slices.Equal(d.useless, paths) {
+		return reserve.ErrUselessPath
+	}
+	err := f()
+	if errors.Is(err, reserve.ErrUselessPath) {
+		d.useless = paths
+	}
+	return err
 }

@@ -44,6 +44,10 @@ func (u *Unit) Do(machine int, c reserve.Command) error {
 		return reserve.ErrConflict
 	case c.Op == reserve.Preempt:
 		return u.preempt(machine, c.Old)
+	case c.Op == reserve.Release:
+		if u.holder == machine {
+			u.holder = 0
+		}
 	case u.holder != 0 && u.holder != machine:
 		return reserve.ErrConflict
 	default:
