@@ -23,6 +23,7 @@ import (
 type sharedBackend struct {
 	cluster *cluster.Cluster
 	paths   *pathWatch
+	search  *deviceSearch
 }
 
 func (sharedBackend) initialDevice(_ context.Context, table api.Storage) (string, error) {
@@ -50,8 +51,12 @@ func (s sharedBackend) claim(_ context.Context, info api.MountInfo, device strin
 
 func (sharedBackend) hasData(api.MountInfo, id.Node) bool { return true }
 
-func (sharedBackend) find(_ context.Context, info api.MountInfo, unused bool) (string, error) {
-	device, err := findDevice(info.Shared)
+func (s sharedBackend) find(ctx context.Context, info api.MountInfo, unused bool) (string, error) {
+	devices, err := candidates(info.Shared)
+	if err != nil {
+		return "", err
+	}
+	device, err := s.search.find(ctx, devices, info.Shared, info.Move.Step != "" && info.Move.Stamp != 0)
 	if err == nil && info.Shared.Reserved() {
 		_, _, err = unitOf(device) // a move must be refused before the source unmounts
 	}

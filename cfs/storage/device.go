@@ -72,29 +72,6 @@ func candidates(disk api.SharedDisk) ([]string, error) {
 	return found, nil
 }
 
-// findDevice returns the only candidate whose file system has the disk's UUID.
-func findDevice(disk api.SharedDisk) (string, error) {
-	found, err := candidates(disk)
-	if err != nil {
-		return "", err
-	}
-	found = slices.DeleteFunc(found, func(device string) bool {
-		uuid, _ := readUUID(device) // an unreadable device cannot be mounted either
-		return uuid != disk.UUID
-	})
-	identity := "the UUID " + disk.UUID
-	if disk.Serial != "" {
-		identity += fmt.Sprintf(" and the WWID %q", disk.Serial)
-	}
-	switch len(found) {
-	case 0:
-		return "", fmt.Errorf("disk not found: no device has %s", identity)
-	case 1:
-		return found[0], nil
-	}
-	return "", fmt.Errorf("more than one device has %s: %s", identity, strings.Join(found, ", "))
-}
-
 // checkUnused returns an error if this kernel still has a superblock for the device. A file system holds its device
 // exclusively until all data is written, even if it is detached or mounted in another namespace; see O_EXCL in
 // open(2).

@@ -72,7 +72,7 @@ func New(c Config) *Manager {
 		log: c.Log, writeMu: writeMu, tables: c.Tables, container: c.Container, load: c.Load, settle: c.Settle,
 		kernelAddress: c.KernelAddress,
 	}
-	m.backends = &backends{shared: sharedBackend{c.Cluster, &pathWatch{}}, mirror: mirrorBackend{m.mirrors}}
+	m.backends = &backends{shared: sharedBackend{c.Cluster, &pathWatch{}, newDeviceSearch(readUUID, readTimeout)}, mirror: mirrorBackend{m.mirrors}}
 	m.checker = &moveChecker{cluster: c.Cluster, daemon: c.Daemon, users: c.Users, backends: m.backends}
 	m.host = &diskHost{
 		cluster: c.Cluster, catalog: c.Catalog, daemon: c.Daemon, backends: m.backends, checker: m.checker,
