@@ -57,6 +57,9 @@ func (s sharedBackend) find(ctx context.Context, info api.MountInfo, unused bool
 		return "", err
 	}
 	device, err := s.search.find(ctx, devices, info.Shared, info.Move.Step != "" && info.Move.Stamp != 0)
+	if err == nil && info.Shared.Reserved() && info.Dir != "/" { // udev and multipathd need the root
+		err = checkNotPath(device)
+	}
 	if err == nil && info.Shared.Reserved() {
 		_, _, err = unitOf(device) // a move must be refused before the source unmounts
 	}

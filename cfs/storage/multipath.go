@@ -2,6 +2,8 @@ package storage
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -74,6 +76,19 @@ func (w *pathWatch) claim(dir blockdev.Dir, keys reserve.Keys, f func() error) e
 	err := f()
 	if errors.Is(err, reserve.ErrUselessPath) {
 		d.useless = paths
+	}
+	return err
+}
+
+// checkNotPath returns an error if a device must be left to multipathd.
+func checkNotPath(device string) error {
+	dir, err := blockdev.Of(device)
+	if err != nil {
+		return err
+	}
+	node, err := os.Stat(device)
+	if err == nil && dir.AwaitsMultipath(blockdev.UdevDir, node.ModTime(), time.Now()) {
+		return fmt.Errorf("%s waits for udev, or for multipathd to make its map", device)
 	}
 	return err
 }

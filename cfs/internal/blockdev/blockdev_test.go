@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"ssi/cfs/reserve"
 	"ssi/internal/testkit"
@@ -13,7 +14,7 @@ import (
 
 // fakeSysfs has a line for each device: its directory, its size in MiB, and attributes. A word without a value names a
 // device below it.
-const fakeSysfs = `sda 100 device/wwid=naa.1
+const fakeSysfs = `sda 100 dev=8:0 device/wwid=naa.1
 sda/sda1 50 partition=1
 sdb 100
 sdb/sdb1 50 partition=1
@@ -83,4 +84,23 @@ func TestUnitOfADevice(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %q", name, got, err, want)
 		}
 	}
+}
+
+func TestAwaitsMultipath(t *testing.T) {
+	root, udev, now := makeSysfs(t), t.TempDir(), time.Now()
+	expect := func(state, name string, age time.Duration, want bool) {
+		t.Helper()
+		if Dir(filepath.Join(root, name)).AwaitsMultipath(udev, now.Add(-age), now) != want {
+			t.Errorf("%s, %s: want %v", name, state, want)
+		}
+	}
+	expect("without udev", "sda", 0, false)
+	testkit.WriteFile(t, udev+"/control", "", 0o600)
+	expect("new", "sda", 0, true)
+	expect("new", "map", 0, false)
+	expect("never examined", "sda", udevTimeout, false)
+	testkit.WriteFile(t, udev+"/data/b8:0", "E:DM_MULTIPATH_DEVICE_PATH=0\n", 0o600)
+	expect("no path", "sda", 0, false)
+	testkit.WriteFile(t, udev+"/data/b8:0", "E:DM_MULTIPATH_DEVICE_PATH=1\n", 0o600)
+	expect("a path", "sda/sda1", udevTimeout, true)
 }
