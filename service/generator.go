@@ -30,6 +30,7 @@ dbus ssh sshd ssh@* sshd@* rsyslog syslog-ng auditd
 systemd-* user@* user-runtime-dir@* udev polkit rescue emergency
 prometheus-node-exporter node_exporter snmpd smartd smartmontools lm-sensors irqbalance thermald
 acpid fstrim logrotate qemu-guest-agent lvmlockd lvmlocks
+iscsid open-iscsi multipathd nvmf-* nvmefc-*
 nftables iptables netfilter-persistent ufw fail2ban apparmor
 containerd docker podman* keyboard-setup console-setup kmod-static-nodes
 `

@@ -154,3 +154,14 @@ func TestSockets(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// Every node must be able to reach its disks.
+func TestStorageServicesRunEverywhere(t *testing.T) {
+	files := map[string]string{}
+	for _, unit := range strings.Fields("iscsid.socket nvmf-autoconnect.service nvmf-connect@.service nvmefc-boot-connections.service") {
+		files[lib+unit] = "[Unit]\n"
+	}
+	if f, _ := generate(t, true, files); len(f.Others) > 0 {
+		t.Errorf("%v run on one node only", f.Others)
+	}
+}
