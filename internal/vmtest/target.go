@@ -53,7 +53,7 @@ func (n *Net) Target(image string) *Target {
 		n.t.Skip("skipped: QEMU has no iSCSI: apt-get install qemu-block-extra qemu-utils")
 	}
 	kernel := CloudKernel(n.t)
-	initrd, err := targetImage(n.t.Context(), n.t.TempDir(), kernel)
+	initrd, err := targetImage(n.t.Context(), n.t.TempDir(), kernel, targetInit, iscsiModules()...)
 	if err != nil {
 		n.t.Fatalf("initramfs of the target: %v", err)
 	}
@@ -73,16 +73,15 @@ func (n *Net) Target(image string) *Target {
 }
 
 // targetImage makes the initramfs in an empty directory, and returns its path.
-func targetImage(ctx context.Context, dir string, kernel Kernel) (string, error) {
+func targetImage(ctx context.Context, dir string, kernel Kernel, init string, modules ...string) (string, error) {
 	index, err := kmod.Open(kernel.Modules)
 	if err != nil {
 		return "", err
 	}
 	err = errors.Join(os.Mkdir(dir+"/modules", 0o755), copyFile(dir+"/busybox", "/bin/busybox", 0o755),
-		os.WriteFile(dir+"/init", []byte(targetInit), 0o755)) //nolint:gosec // a program
+		os.WriteFile(dir+"/init", []byte(init), 0o755)) //nolint:gosec // a program
 	have := map[string]bool{}
-	for _, name := range []string{"virtio_pci", "virtio_blk", "virtio_net", "crc32c_generic", "target_core_iblock",
-		"iscsi_target_mod"} {
+	for _, name := range append([]string{"virtio_pci", "virtio_blk", "virtio_net"}, modules...) {
 		steps, unknown := index.Resolve(name, nil)
 		err = errors.Join(err, unknown)
 		for _, s := range steps {
