@@ -25,7 +25,7 @@ cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall cluste
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
 cfs/token cfs/lock cfs/journal cfs/reserve cfs/drbd  # who may cache a file; locks of files; memory that outlives its process; fencing by the disk; the kernel's mirror
-cfs/holder                                           # the processes that rely on a file lock
+cfs/holder cfs/iscsi                                 # the processes that rely on a file lock; the login to an iSCSI root
 cfs/mirror cfs/synchook                              # which leg of that may write; makes sync(2) wait for a FUSE server
 backup/pax backup/pull                               # archives; how a snapshot travels
 cfs/rpc                                              # what its clients and its server say to each other

@@ -22,9 +22,9 @@
 //
 // # Goroutines and locks
 //
-// Run exports or mounts the root. It starts one goroutine for mirrors, one that maintains the mounts once users are in
-// the shared root, and one for the tunnel if needed. Watch starts one for moves and one for network paths. Both wait
-// for their goroutines. reporter.mu guards the status and is a leaf lock.
+// Run exports or mounts the root. It starts one goroutine for mirrors, one for the iSCSI login, one that maintains the
+// mounts once users are in the shared root, and one for the tunnel if needed. Watch starts one for moves and one for
+// network paths. Both wait for their goroutines. reporter.mu guards the status and is a leaf lock.
 //
 // # Limits
 //

@@ -49,6 +49,7 @@ type importer struct {
 	load            func(module string) error   // loads a kernel module from the machine's own root
 	loadDiskDrivers func()                      // Config.Disks
 	awaitLocks      func(context.Context) error // Config.Locks
+	declareLogin    func() error                // see storage.Manager.DeclareLogin
 	restartSpawn    func() error                // Config.Renew
 	settle          func()                      // starts deferred boot work, such as loading disk drivers
 	entered         func()                      // called once user processes run in the shared root
@@ -62,6 +63,9 @@ func (im *importer) run(ctx context.Context) error {
 	}
 	if slices.Contains(catalog.RootTable(root.Storage).Servers, im.cluster.Self()) {
 		im.loadDiskDrivers()
+		if err := im.declareLogin(); err != nil {
+			return err
+		}
 	}
 	im.status.set("is mounting the root from "+root.Source(), nil, "")
 	mounted, err := im.users.Mounts(ctx)

@@ -89,6 +89,7 @@ func (r *Root) Run(ctx context.Context) {
 	r.network.Start(ctx, &wg)
 	close(r.running)
 	wg.Go(func() { r.storage.RunMirrors(ctx) })
+	wg.Go(func() { r.storage.RunLogin(ctx) })
 	entered := sync.OnceFunc(func() {
 		r.settle()
 		wg.Go(func() {

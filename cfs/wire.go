@@ -101,5 +101,6 @@ func (r *Root) newImporter(entered func()) *importer {
 		cluster: r.Cluster, supervisor: r.supervisor, network: r.network, users: r.users, mounter: r.mounter,
 		modules: r.modules, status: r.status, log: r.Log, container: r.Container, load: r.Load,
 		loadDiskDrivers: r.Disks, awaitLocks: r.Locks, restartSpawn: r.Renew, settle: r.settle, entered: entered,
+		declareLogin: r.storage.DeclareLogin,
 	}
 }

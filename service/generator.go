@@ -88,6 +88,7 @@ func Generate(root, to string, far, own bool) error {
 	}
 	f.Own, f.Generated = own, time.Now().UnixNano()
 	f.relate(root)
+	err = generateISCSI(root, to)
 	for name, u := range f.Units {
 		err = errors.Join(err, generateMonitorUnits(to, name, f.Checks[name]))
 		if u.Place == PlaceEvery && !markedStopped(root, name) { // also on a node that has lost the others

@@ -14,6 +14,7 @@ import (
 	securejoin "github.com/cyphar/filepath-securejoin"
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/whole"
 )
@@ -33,13 +34,14 @@ type identity struct {
 	path   string
 	mode   fs.FileMode
 	format string // of a new file, with a verb for a UUID
+	inUse  string // a file of the machine that, if it exists, has the name with which ssi has logged in
 }
 
 func identities() []identity {
 	return []identity{
-		{"/etc/iscsi/initiatorname.iscsi", 0o600, "InitiatorName=iqn.1993-08.org.debian:01:%s\n"},
-		{"/etc/nvme/hostnqn", 0o644, "nqn.2014-08.org.nvmexpress:uuid:%s\n"},
-		{"/etc/nvme/hostid", 0o644, "%s\n"},
+		{"/etc/iscsi/initiatorname.iscsi", 0o600, "InitiatorName=iqn.1993-08.org.debian:01:%s\n", api.InitiatorFile},
+		{"/etc/nvme/hostnqn", 0o644, "nqn.2014-08.org.nvmexpress:uuid:%s\n", ""},
+		{"/etc/nvme/hostid", 0o644, "%s\n", ""},
 	}
 }
 
@@ -120,17 +122,22 @@ func (s identitySetup) read(f identity, node string) []byte {
 	return text
 }
 
-// create writes a node's version of a file, unless it has one. shared is what all nodes had so far, if anything.
-// A node keeps the name that it has used, because the storage servers' access lists have it.
+// create writes a node's version of a file, unless it has one and has not logged in under another name. shared is
+// what all nodes had so far, if anything. A node keeps the name that it has used, because the storage servers' access
+// lists have it.
 func (s identitySetup) create(f identity, node string, shared []byte) error {
 	self := node == s.node.String()
 	_, err := os.Lstat(s.nodeDir(node) + machineID)
 	booted := err == nil || self && s.machine == ""
-	if text := s.read(f, node); len(text) > 0 && (booted || !bytes.Equal(text, s.read(f, templateDir))) {
+	var text []byte
+	if self && s.machine != "" && f.inUse != "" {
+		text, _ = whole.Read(filepath.Join(s.machine, f.inUse), maxIdentity) // usually there is none
+	}
+	if has := s.read(f, node); len(has) > 0 && (len(text) == 0 || bytes.Equal(has, text)) &&
+		(booted || !bytes.Equal(has, s.read(f, templateDir))) {
 		return nil
 	}
-	var text []byte
-	if booted {
+	if len(text) == 0 && booted {
 		text = shared
 	}
 	if len(text) == 0 && self && s.machine != "" {

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 )
@@ -109,5 +110,16 @@ func TestIdentityOfTemplate(t *testing.T) {
 	r.boot(2, t.TempDir())
 	if r.boot(3, t.TempDir()); r.of(2, iscsiName) == "copied" || r.of(3, iscsiName) != "prepared" {
 		t.Errorf("the nodes have %q and %q", r.of(2, iscsiName), r.of(3, iscsiName))
+	}
+}
+
+func TestNameOfTheRootsLogin(t *testing.T) {
+	r, machine := identityRoot{t, t.TempDir()}, t.TempDir()
+	r.boot(2, machine)
+	testkit.WriteFile(t, machine+api.InitiatorFile, "given\n", 0o600)
+	for _, n := range []id.Node{2, 3} { // one that had another name, and a new one
+		if r.boot(n, machine); r.of(n, iscsiName) != "given\n" {
+			t.Errorf("node %d is %q", n, r.of(n, iscsiName))
+		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"ssi/cfs/drbd"
+	"ssi/cfs/iscsi"
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/id"
@@ -70,6 +71,10 @@ func Needs(tables []config.Storage) (modules, programs []string) {
 	if slices.ContainsFunc(tables, func(t config.Storage) bool { return t.Kind == config.StorageMirror }) {
 		modules = append(modules, "drbd")
 		programs = append(programs, wipefs, drbd.Setup, drbd.Meta)
+	}
+	if slices.ContainsFunc(tables, func(t config.Storage) bool { return t.Target != "" }) {
+		modules = append(modules, iscsi.Modules()...)
+		programs = append(programs, iscsi.Daemon, iscsi.Admin)
 	}
 	return modules, programs
 }

@@ -11,6 +11,8 @@ import (
 
 	"ssi/cfs/cfsd"
 	"ssi/cfs/internal/blockdev"
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/iscsi"
 	"ssi/cfs/mounts"
 	"ssi/cfs/reserve"
 	"ssi/cluster"
@@ -26,7 +28,10 @@ type sharedBackend struct {
 	search  *deviceSearch
 }
 
-func (sharedBackend) initialDevice(_ context.Context, table api.Storage) (string, error) {
+func (sharedBackend) initialDevice(ctx context.Context, table api.Storage) (string, error) {
+	if table.Target != "" {
+		return awaitPath(ctx, table)
+	}
 	return filepath.EvalSymlinks(table.Devices[0])
 }
 
@@ -56,6 +61,7 @@ func (s sharedBackend) find(ctx context.Context, info api.MountInfo, unused bool
 	if err != nil {
 		return "", err
 	}
+	devices = onePath(devices, iscsi.Sysfs, catalog.ReadTable(s.cluster.Registry().Stale(), info.Dir))
 	device, err := s.search.find(ctx, devices, info.Shared, info.Move.Step != "" && info.Move.Stamp != 0)
 	if err == nil && info.Shared.Reserved() && info.Dir != "/" { // udev and multipathd need the root
 		err = checkNotPath(device)

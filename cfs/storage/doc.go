@@ -11,15 +11,17 @@
 //   - sharedBackend and mirrorBackend fence. mirrorSet maintains the mirror records and this node's legs.
 //   - shutdown hands over and releases disks when the machine shuts down.
 //   - rootCreator copies the first machine's root to a disk with a [[storage]] table.
+//   - rootLogin keeps the servers of that disk logged in to its iSCSI target.
 //
 // # Goroutines and locks
 //
 // RunMoves runs one mover per disk and a watcher for each of its steps, a goroutine that reports moved servers to the
 // cfs daemon, one that watches the served disks, and one that waits for a shutdown. RunMirrors runs two goroutines per
-// leg, one of which watches its disk. Both wait for their goroutines, except for a probe of a hung disk.
+// leg, one of which watches its disk. RunLogin runs one that supervises iscsid. All wait for their goroutines, except
+// for the reads of a hung disk (deviceSearch and package stall).
 //
-// Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu and
-// pathWatch.mu are leaf locks.
+// Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu,
+// pathWatch.mu and deviceSearch.mu are leaf locks.
 //
 // # Limits
 //

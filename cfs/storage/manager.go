@@ -61,6 +61,7 @@ type Manager struct {
 	runner    *moveRunner
 	shutdown  *shutdown
 	creator   *rootCreator
+	login     *rootLogin
 }
 
 // New returns a Manager. It starts no goroutines.
@@ -72,7 +73,9 @@ func New(c Config) *Manager {
 		log: c.Log, writeMu: writeMu, tables: c.Tables, container: c.Container, load: c.Load, settle: c.Settle,
 		kernelAddress: c.KernelAddress,
 	}
-	m.backends = &backends{shared: sharedBackend{c.Cluster, &pathWatch{}, newDeviceSearch(readUUID, readTimeout)}, mirror: mirrorBackend{m.mirrors}}
+	shared := sharedBackend{c.Cluster, &pathWatch{}, newDeviceSearch(readUUID, readTimeout)}
+	m.backends = &backends{shared: shared, mirror: mirrorBackend{m.mirrors}}
+	m.login = &rootLogin{cluster: c.Cluster, catalog: c.Catalog, problems: m.problems, log: c.Log, load: c.Load}
 	m.checker = &moveChecker{cluster: c.Cluster, daemon: c.Daemon, users: c.Users, backends: m.backends}
 	m.host = &diskHost{
 		cluster: c.Cluster, catalog: c.Catalog, daemon: c.Daemon, backends: m.backends, checker: m.checker,
@@ -105,6 +108,12 @@ func (m *Manager) RunMoves(ctx context.Context) { m.runner.run(ctx) }
 
 // RunMirrors maintains the mirror records and this node's legs until ctx ends.
 func (m *Manager) RunMirrors(ctx context.Context) { m.mirrors.run(ctx) }
+
+// RunLogin keeps this node logged in to the iSCSI target of the root, if it is a server of that, until ctx ends.
+func (m *Manager) RunLogin(ctx context.Context) { m.login.run(ctx) }
+
+// DeclareLogin tells the node's services whether it logs in. Call it before they get the root.
+func (m *Manager) DeclareLogin() error { return m.login.declare() }
 
 // CreateRoot creates the root file system for a table, unless it exists. Only the table's first server may call it.
 func (m *Manager) CreateRoot(ctx context.Context, table api.Storage) error {

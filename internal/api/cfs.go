@@ -165,6 +165,12 @@ type Storage struct {
 	// Devices is the disk of each server of a mirror; of a shared root, the disk as its first server names it.
 	Devices []string `json:"devices,omitempty"`
 
+	// Of a shared root whose servers log in by iSCSI, in place of Devices.
+	Target     string   `json:"target,omitempty"`
+	Portals    []string `json:"portals,omitempty"`
+	LUN        int      `json:"lun,omitempty"`
+	Initiators []string `json:"initiators,omitempty"` // one for each server
+
 	// Of StorageExternal, as in fstab(5).
 	Source  string `json:"source,omitempty"`
 	Type    string `json:"type,omitempty"`

@@ -13,6 +13,9 @@ const (
 	// RootMark is a file that is there once users of a machine without a disk live in that root. It says whether
 	// services run there.
 	RootMark = "/run/ssi/root"
+	// InitiatorFile exists on a machine that logs in to the iSCSI target of that root, and so has its own iscsid. It
+	// has the format of initiatorname.iscsi.
+	InitiatorFile = "/run/ssi/initiatorname.iscsi"
 )
 
 // Keys of the registry that tell where the files of the cluster are, as JSON.

@@ -28,6 +28,12 @@ type Storage struct {
 	Servers []int    `toml:"servers"` // numbers of nodes, in the order in which they take it over
 	Devices []string `toml:"devices"` // one for each server of a mirror; of a shared root, that of the first
 
+	// Of a shared root whose servers log in by iSCSI, in place of Devices.
+	Target     string   `toml:"target"`
+	Portals    []string `toml:"portals"` // see ParsePortal
+	LUN        int      `toml:"lun"`
+	Initiators []string `toml:"initiators"` // the name of each server
+
 	// Of StorageExternal, as in fstab(5).
 	Source  string `toml:"source"`
 	Type    string `toml:"type"`
@@ -54,9 +60,10 @@ func (c Config) checkStorage() (path string, err error) {
 
 // Check says which key of a table is wrong, after some others.
 func (s Storage) Check(before ...Storage) (key string, err error) {
+	iscsiKey, iscsiErr := s.checkISCSI()
 	return firstWrong(setting{"dir", s.checkDir(before)},
 		setting{"kind", oneOf("kind", s.Kind, StorageShared, StorageMirror, StorageExternal)},
-		setting{"servers", s.checkServers()}, setting{"devices", s.checkDevices()},
+		setting{"servers", s.checkServers()}, setting{iscsiKey, iscsiErr}, setting{"devices", s.checkDevices()},
 		setting{"source", s.checkField(s.Source, `"filer:/srv"`)}, setting{"type", s.checkType()},
 		setting{"options", s.checkOptions()})
 }
@@ -78,7 +85,9 @@ func (s Storage) checkDevices() error {
 	switch n := len(s.Devices); {
 	case s.Kind == StorageMirror && n != 2:
 		return errors.New(`name the disk of each server, such as ["/dev/disk/by-id/A", "/dev/disk/by-id/B"]`)
-	case s.Kind == StorageShared && s.IsRoot() && n != 1:
+	case s.Target != "" && n != 0:
+		return errors.New("not allowed with target; lun selects the disk")
+	case s.Kind == StorageShared && s.IsRoot() && s.Target == "" && n != 1:
 		return errors.New(`give the disk's path on the first server, such as ["/dev/disk/by-id/A"]`)
 	case s.Kind != StorageMirror && !s.IsRoot() && n != 0:
 		return errors.New("allowed only for a mirror or the root")

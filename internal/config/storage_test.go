@@ -11,6 +11,13 @@ func TestStorage(t *testing.T) {
 	mirror := with("shared", "mirror") + `devices = ["/dev/a", "/dev/b"]`
 	const external = "[[storage]]\ndir = \"/srv\"\nkind = \"external\"\n"
 	const nfs = external + "source = \"filer:/srv\"\ntype = \"nfs\"\n"
+	iscsi := func(old, now string) string {
+		return strings.Replace(with("/srv/a/", "/")+`target = "iqn.2026-01.x:t"
+portals = ["10.0.0.9", "[fd00::9]:99"]
+lun = 1
+initiators = ["iqn.2026-01.x:a", "iqn.2026-01.x:b"]
+`, old, now, 1)
+	}
 	for text, want := range map[string]string{
 		good:                     "",
 		good + with("a/", "b"):   "",
@@ -38,6 +45,18 @@ func TestStorage(t *testing.T) {
 		external:                                      "storage.source: missing",
 		strings.Replace(nfs, "nfs", "ext4", 1):        `"ext4" is not a valid type`,
 		strings.Replace(nfs, "/srv", "/", 1):          "an external root needs no table",
+
+		iscsi("", ""):                            "",
+		iscsi(`"/"`, `"/srv"`):                   `f:6:1: storage.target: allowed only for a "shared" root`,
+		iscsi("target", "#"):                     "storage.target: missing",
+		iscsi("x:t", "x t"):                      "is not an iSCSI name",
+		iscsi("portals", "#"):                    "storage.portals: give 1 to 8",
+		iscsi("10.0.0.9", "filer"):               `"filer" is not an IP address`,
+		iscsi("[fd00::9]:99", "10.0.0.9:3260"):   "10.0.0.9:3260 is listed twice",
+		iscsi("lun = 1", "lun = -1"):             "storage.lun: -1 is not between",
+		iscsi("initiators", "#"):                 "the iSCSI name of each server",
+		iscsi("x:b", "x:A"):                      "x:A is listed twice",
+		iscsi("lun = 1", `devices = ["/dev/a"]`): "storage.devices: not allowed with target",
 	} {
 		_, err := Parse("f", "root = \"cfs\"\n"+text)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {

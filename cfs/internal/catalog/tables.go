@@ -14,7 +14,7 @@ import (
 func Tables(tables []config.Storage) (all []api.Storage) {
 	for _, t := range tables {
 		s := api.Storage{Dir: filepath.Clean(t.Dir), Kind: t.Kind, Devices: t.Devices, Source: t.Source, Type: t.Type,
-			Options: t.Options}
+			Options: t.Options, Target: t.Target, Portals: t.Portals, LUN: t.LUN, Initiators: t.Initiators}
 		for _, n := range t.Servers {
 			s.Servers = append(s.Servers, id.Node(n))
 		}
