@@ -217,7 +217,7 @@ func (w *lineLog) Write(b []byte) (int, error) {
 		}
 		if line := string(w.partial); line != w.last {
 			w.last = line
-			w.log.Info(line, "op", "iscsi")
+			w.log.Info("iscsid", "op", "iscsi", "says", line)
 		}
 		w.partial = w.partial[:0]
 	}
