@@ -21,7 +21,7 @@ func (b *boot) skipRelabel() string {
 // markRelabel does what the distribution does in a boot with SELinux disabled. ssi loads no policy, so new files get
 // no labels, and confined programs could not use them after the next boot with one.
 func (b *boot) markRelabel(context.Context, func(string)) (string, error) {
-	const done = "no policy is loaded; the next boot without ssi relabels all files"
+	const done = "no policy is loaded; boot the distribution with enforcing=0 to relabel"
 	if _, err := os.Lstat(relabelMark); err == nil { // it may hold options
 		return done, nil
 	}

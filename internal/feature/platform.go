@@ -31,7 +31,7 @@ func platformIn(root fs.FS, arch string) (results []Result) {
 	return results
 }
 
-const relabel = "disable SELinux, or expect each return from ssi to the distribution's init to relabel all files"
+const relabel = "disable SELinux, or add enforcing=0 to the next boot without ssi, so that it relabels all files"
 
 // SELinuxUnloaded reports whether the system in root is configured for SELinux, but runs without a policy.
 func SELinuxUnloaded(root fs.FS) bool {
