@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"bytes"
 	"context"
 	"errors"
@@ -54,30 +55,36 @@ func (t *term) Lookup(q dhcp.Query) dhcp.Machine {
 	m := dhcp.Machine{State: dhcp.Unknown}
 	switch {
 	case answer.Boot:
-		m.State, m.Bootfile = dhcp.Boot, t.bootfile(q.Firmware, machine.KindAuto)
+		m.State = dhcp.Boot
 	case answer.Machine != nil && answer.Machine.Standing == machine.Denied,
 		t.settings.Unknown == config.UnknownIgnore:
 		return m
 	default: // it is booted, so that its console can say that it waits
 		m.State = dhcp.Pending
-		m.Bootfile = t.bootfile(q.Firmware, machine.KindAuto)
 	}
+	kind, args := machine.KindAuto, ""
 	if d := answer.Machine; d != nil {
 		m.Addr = d.Address
 		m.Hostname, _, _ = strings.Cut(d.Name, ".")
-		if d.Boot != "" {
-			m.Bootfile = t.bootfile(q.Firmware, d.Boot)
-		}
+		kind, args = cmp.Or(d.Boot, kind), d.Args
 	}
+	m.Bootfile = t.bootfile(q.Firmware, usableKind(kind, t.settings, args))
 	return m
+}
+
+// usableKind replaces the automatic choice with iPXE where GRUB would fail: it ignores the answer of a DHCP proxy, and
+// cannot pass every kernel parameter.
+func usableKind(kind machine.Kind, settings config.Netboot, args string) machine.Kind {
+	grubFails := settings.Mode == config.ModeProxy || strings.ContainsAny(settings.Cmdline+args, loader.NotForGRUB)
+	if kind == machine.KindAuto && grubFails {
+		return machine.KindIPXE
+	}
+	return kind
 }
 
 // bootfile is what a firmware is sent, of what there is now.
 func (t *term) bootfile(f dhcp.Firmware, kind machine.Kind) string {
 	tree := t.shelf.Tree()
-	if t.settings.Mode == config.ModeProxy && kind == machine.KindAuto { // GRUB ignores the answer of a proxy
-		kind = machine.KindIPXE
-	}
 	return bootfile(t.server, f, kind, func(name string) bool { _, ok := tree.Lookup(name); return ok })
 }
 

@@ -161,6 +161,24 @@ func TestBootfile(t *testing.T) {
 }
 
 // A mirror takes the files whose sums the registry has, and no others.
+func TestUsableKind(t *testing.T) {
+	for _, c := range []struct {
+		kind, want machine.Kind
+		settings   config.Netboot
+		args       string
+	}{
+		{machine.KindAuto, machine.KindAuto, config.Netboot{Cmdline: "quiet"}, `a="b c"`},
+		{machine.KindAuto, machine.KindIPXE, config.Netboot{Mode: config.ModeProxy}, ""},
+		{machine.KindAuto, machine.KindIPXE, config.Netboot{Cmdline: `acpi=\_SB`}, ""},
+		{machine.KindAuto, machine.KindIPXE, config.Netboot{}, "a='b'"},
+		{machine.KindUKI, machine.KindUKI, config.Netboot{Mode: config.ModeProxy}, ""},
+	} {
+		if got := usableKind(c.kind, c.settings, c.args); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
 func TestMirror(t *testing.T) {
 	files := map[string][]byte{kernelName: []byte("kernel"), initramfsName: bytes.Repeat([]byte("initramfs"), 1000)}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -16,6 +16,9 @@ const (
 // GRUBConfig is the name under which that GRUB asks for its configuration.
 const GRUBConfig = "grub/grub.cfg"
 
+// NotForGRUB lists the characters that GRUB cannot pass to the kernel; it adds a backslash (lib/cmdline.c).
+const NotForGRUB = `'\`
+
 // Optional reports whether shim or GRUB ask for a name, and continue without it.
 func Optional(name string) bool {
 	name = strings.TrimLeft(name, "/")
@@ -31,8 +34,7 @@ func (b Boot) GRUB() ([]byte, error) {
 	}
 	args := ""
 	for _, p := range b.Cmdline {
-		// GRUB quotes a word with spaces for the kernel, but also puts a backslash before these (lib/cmdline.c).
-		if strings.ContainsAny(p.Value, `'\`) {
+		if strings.ContainsAny(p.Value, NotForGRUB) {
 			return nil, fmt.Errorf("GRUB configuration: parameter %q has a quote or backslash", p.Key)
 		}
 		word := p.Key
