@@ -16,7 +16,7 @@ import (
 const tourScript = `#!/bin/bash -e
 coproc cat
 for n in 2 1; do
-	ssi migrate $n $COPROC_PID >/dev/null
+	said=$(ssi migrate $n $COPROC_PID 2>&1) || echo "$said" # without the progress lines
 	echo answer >&${COPROC[1]}; read -u ${COPROC[0]}
 	echo -n "$REPLY on $(ssi where_pid $COPROC_PID), "
 done
