@@ -160,8 +160,15 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 // submit sends a request to the node daemon until that has passed it on.
 func (c *caller) submit(ctx context.Context, req *api.ExecRequest) (net.Conn, *api.ExecReply, error) {
 	began, tries, reported := time.Now(), 1, false
-	incarnations := "" // from the last reply that asked to wait
+	incarnations, reason := "", "" // from the last reply that asked to wait
 	for range retry.Until(ctx, reconnectMinDelay, reconnectMaxDelay) {
+		if reason != "" && !reported && time.Since(began) > waitNoticeTime {
+			c.opts.Waiting(reason)
+			reported = true
+		}
+		if reason != "" && !req.Again && c.fenced(ctx) {
+			continue
+		}
 		conn, reply, err := c.upgrade(ctx, api.ExecRun, req)
 		if errors.Is(err, api.ErrEnded) && (tries < startTries || incarnations != "") {
 			req.Again, req.Incarnations, tries = true, incarnations, tries+1
@@ -174,13 +181,25 @@ func (c *caller) submit(ctx context.Context, req *api.ExecRequest) (net.Conn, *a
 		if err != nil || reply.Retry == "" {
 			return conn, reply, err
 		}
-		incarnations = reply.Incarnations
-		if _ = conn.Close(); !reported && time.Since(began) > waitNoticeTime {
-			c.opts.Waiting(reply.Retry)
-			reported = true
-		}
+		incarnations, reason = reply.Incarnations, reply.Retry
+		_ = conn.Close()
 	}
 	return nil, nil, context.Cause(ctx)
+}
+
+// fenced reports whether this node has no lease, or its daemon is restarting. A request must not be repeated then: if
+// the node rejoins while it is pending, the caller cannot know whether the command has started.
+func (c *caller) fenced(ctx context.Context) bool {
+	client, err := c.self.dial(ctx)
+	if err != nil {
+		return false // the request reports it
+	}
+	defer func() { _ = client.Close() }()
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	var status api.ClusterStatus
+	err = client.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status)
+	return err == nil && !status.Serving || errors.Is(err, api.ErrEnded)
 }
 
 // upgrade calls a method of the node daemon that hands over the connection.
