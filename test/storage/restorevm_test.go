@@ -23,14 +23,14 @@ printf 'virtio_pci\nvirtio_blk\next4\n' >>etc/initramfs-tools/modules
 echo CONFIG_RD_ZSTD=y >boot/config-$1
 echo 'GRUB_TIMEOUT=0 GRUB_TERMINAL=console GRUB_CMDLINE_LINUX="console=ttyS0 quiet ` + vm.Emulated + `"' >etc/default/grub.d/test.cfg
 chroot . update-initramfs -ck $1
-$2 install --root . --no-cluster --share`
+$2 install --root . --no-cluster`
 
 // restoration is the part of docs/backup.md that needs no devices of the machine. The new machine has another disk,
 // card and address. $0 is the image, whose partition begins at 1 MiB, and $1 the kernel.
 const restoration = `mkfs.ext4 -qL restored -E offset=1048576 "$0" 2G; mkdir target; mount -o loop,offset=1048576 "$0" target
 tar -xf web.tar root/usr/sbin/ssi
 root/usr/sbin/ssi restore --addr 10.55.0.11 web.tar target
-root/usr/sbin/ssi install --root target --share --default
+root/usr/sbin/ssi install --root target --default
 sed -i s/ssi-root/restored/ target/etc/fstab
 sed -i -e s/55:00:01/55:00:0b/ -e s,10.55.0.1/,10.55.0.11/, -e "\$a kernel = \"$1\"" target/etc/ssi/ssi.toml
 chroot target update-initramfs -u
