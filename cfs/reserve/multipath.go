@@ -77,7 +77,7 @@ func (k Keys) uselessPaths(d Disk, tenure uint32) []Disk {
 	})
 }
 
-// repairPaths registers the useless paths anew, and fails if that does not help.
+// repairPaths registers the useless paths again, and fails if that does not help.
 func (k Keys) repairPaths(d Disk, tenure uint32) error {
 	useless := k.uselessPaths(d, tenure)
 	if len(useless) == 0 {

@@ -56,7 +56,7 @@ func TestMachineStorageServices(t *testing.T) {
 	s.heldBy(first, 1)
 	s.startCounting()
 
-	s.step("the only server logs in anew")
+	s.step("the only server logs in again")
 	s.on(1, "iscsiadm -m node --logoutall=all")
 	s.logIn(1, vmtest.Portal2, 1)
 	s.logIn(1, vmtest.Portal1, 2)

@@ -207,7 +207,7 @@ func TestMachinesISCSI(t *testing.T) {
 	s.heldBy(first, 2)
 	s.goesOn()
 
-	s.step("the server stands still, and its successor has a failed path")
+	s.step("the server is paused, and its successor has a failed path")
 	s.moveToSecond()
 	s.heldBy(second, 2)
 	s.san.Cut(vmtest.Portal1, "10.55.0.1")
