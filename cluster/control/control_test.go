@@ -36,7 +36,7 @@ func TestPermissions(t *testing.T) {
 			t.Errorf("%s by root: called with a deadline %v, %v", m.name, called, err)
 		}
 	}
-	if len(methods) != 16 {
+	if len(methods) != 17 {
 		t.Errorf("%d methods", len(methods))
 	}
 }
