@@ -31,7 +31,7 @@ func platformIn(root fs.FS, arch string) (results []Result) {
 	return results
 }
 
-const relabel = "disable SELinux, or add enforcing=0 to the next boot without ssi, so that it relabels all files"
+const relabel = "disable SELinux, or expect the next boot without ssi to relabel all files and reboot"
 
 // SELinuxUnloaded reports whether the system in root is configured for SELinux, but runs without a policy.
 func SELinuxUnloaded(root fs.FS) bool {

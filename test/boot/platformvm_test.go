@@ -79,7 +79,7 @@ func TestMachineARM64(t *testing.T) {
 }
 
 // TestMachineSELinux: with SELinux enforcing, doctor and install say what does not work. Files that are replaced under
-// ssi lose their labels, and a permissive boot restores them.
+// ssi lose their labels, and the distribution's next boot restores them.
 func TestMachineSELinux(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -124,9 +124,9 @@ func TestMachineSELinux(t *testing.T) {
 		t.Error("/etc/shadow was replaced without a policy, but has a label")
 	}
 
-	permissive := machine("permissive", "/sbin/init enforcing=0")
-	permissive.Start()
-	permissive.Off() // it reboots after the relabel
+	debian.Start()
+	debian.Say("policy relabel is required")
+	debian.Off() // it reboots after the relabel
 	debian.Start()
 	m.LogIn(debian)
 	m.ExpectLine(debian, "echo $(getenforce; stat -c %C /etc/shadow)", "Enforcing system_u:object_r:shadow_t:s0")
