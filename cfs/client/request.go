@@ -169,6 +169,9 @@ func (q *request) answer() unix.Errno {
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
 		return q.lock(n)
 	case fuse.Ioctl:
+		if q.IoctlIn().Command == rpc.FITRIM {
+			return q.trim()
+		}
 		return q.ioctl(n)
 	case fuse.Statfs:
 		if e := q.flushForUmount(); e != 0 {

@@ -11,7 +11,7 @@ type Features uint32
 const Leases Features = 1 << 0
 
 // Supported is the set that this build implements.
-const Supported = Leases | Sharing | Losses
+const Supported = Leases | Sharing | Losses | Trimming
 
 // Has reports whether f contains all of want.
 func (f Features) Has(want Features) bool { return f&want == want }

@@ -26,6 +26,8 @@ const (
 // Feature returns the feature that an operation needs, or 0.
 func (o Op) Feature() Features {
 	switch {
+	case o == Trim:
+		return Trimming
 	case o >= BeginChanges:
 		return Losses
 	case o >= Grown:

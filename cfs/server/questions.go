@@ -50,6 +50,9 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 	case rpc.Reserve:
 		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })
 		return nil
+	case rpc.Trim:
+		s.trim(l, r)
+		return nil
 	case rpc.Leave:
 		s.leave(l, r)
 		return errReplaced

@@ -88,6 +88,14 @@ for unit in multipathd.service multipathd.socket fstrim.service fstrim.timer irq
 done
 `
 
+// trimServed trims the disks that this node serves by CFS. fstrim.service skips their mounts, which have no device.
+const trimServed = `for link in /run/ssi/disks/*; do
+	dir=$(findmnt -Cnfo TARGET -t fuse.cfs -S "${link##*/}") || continue
+	fstrim --verbose --quiet-unsupported "$dir" || failed=1
+done
+exit "${failed:-0}"
+`
+
 // masked is the units that ssi takes the place of.
 func masked() []string {
 	return []string{
@@ -126,7 +134,9 @@ func prepareRun(exe, root string) error {
 		writeGenerator(generators, exe, root), keepLinks())
 	if keeper.OnMachine() {
 		err = errors.Join(err,
-			write(generators+"/ssi-hardware", fmt.Sprintf(hardwareGenerator, "/lib/systemd/system"), 0o755))
+			write(generators+"/ssi-hardware", fmt.Sprintf(hardwareGenerator, "/lib/systemd/system"), 0o755),
+			write("/run/systemd/ssi-fstrim", trimServed, 0o644),
+			write(units+"/fstrim.service.d/ssi.conf", "[Service]\nExecStart=/bin/sh /run/systemd/ssi-fstrim\n", 0o644))
 	}
 	names := masked()
 	if root != RootOwn { // the kernel has one NFS server, and other nodes live on what that gives them

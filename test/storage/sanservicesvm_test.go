@@ -49,6 +49,8 @@ func TestMachineStorageServices(t *testing.T) {
 		t.Errorf("the result and the condition of fstrim: %s", got)
 	}
 
+	s.waitOn(1, `journalctl -o cat -u fstrim | sed -n "s|^/: .* trimmed$|root trimmed|p"`, "root trimmed")
+
 	s.step("the disk")
 	s.firstLogIn()
 	s.on(1, "systemctl start open-iscsi; mkdir /srv/d; mkfs.ext4 -q "+multipathMap+"; mount "+multipathMap+" /srv/d")
