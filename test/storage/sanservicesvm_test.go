@@ -53,25 +53,24 @@ func TestMachineStorageServices(t *testing.T) {
 
 	s.step("the disk")
 	s.firstLogIn()
-	s.on(1, "systemctl start open-iscsi; mkdir /srv/d; mkfs.ext4 -q "+multipathMap+"; mount "+multipathMap+" /srv/d")
+	s.on(1, "systemctl start open-iscsi; mkdir /srv/d; mkfs.ext4 -q "+multipathMap+" 120M; mount "+multipathMap+" /srv/d")
 	first := s.initiator(1)
 	s.heldBy(first, 1)
 	s.startCounting()
 
 	s.step("the only server logs in again")
 	s.on(1, "iscsiadm -m node --logoutall=all")
-	s.logIn(1, vmtest.Portal2, 1)
-	s.logIn(1, vmtest.Portal1, 2)
+	s.logIn(1, vmtest.Portal1, 1)
 	s.goesOn()
+	s.logIn(1, vmtest.Portal2, 2)
 	s.heldBy(first, 2)
 	s.goesOn() // the map uses both paths
 
-	s.step("a path that is registered but cannot write")
+	s.step("two sessions are in one portal group")
 	s.on(1, "iscsiadm -m node -p "+vmtest.Portal2+" --logout")
 	s.logIn(1, vmtest.Portal1B, 2)
-	s.WaitOutput(s.First, "ssi status", "portal group")
-	s.on(1, "iscsiadm -m node -p "+vmtest.Portal1B+" --logout")
-	s.logIn(1, vmtest.Portal2, 2)
+	s.waitOn(1, "for d in $(lsblk -snrpo NAME "+multipathMap+"); do dd if=/dev/zero of=$d bs=4K count=1 seek=32767 oflag=direct; done 2>&1 | "+
+		`grep -c "1+0 records out" | sed s/$/writes/`, "3writes") // after the file system
 	s.endCounting()
 
 	s.step("shutdown")
