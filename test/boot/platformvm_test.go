@@ -78,6 +78,10 @@ func TestMachineARM64(t *testing.T) {
 	expectUnsupported(m, on, "/ssi", "processor", "on arm64, signals.* cannot migrate")
 }
 
+// unlabelledExtras are removed from the image, because an emulated processor relabels only about 30 files a second.
+const unlabelledExtras = "/usr/share/[a-c]* /usr/share/doc /usr/share/[e-o]* /usr/share/perl* /usr/share/selinux* /usr/share/[t-z]* " +
+	"/usr/lib/python* /usr/lib/*/gconv /usr/lib/*/perl* /usr/lib/modules/*/kernel /var/lib/selinux /var/lib/dpkg /var/cache/*"
+
 // TestMachineSELinux: with SELinux enforcing, doctor and install say what does not work. Files that are replaced under
 // ssi lose their labels, and the distribution's next boot restores them.
 func TestMachineSELinux(t *testing.T) {
@@ -89,7 +93,7 @@ func TestMachineSELinux(t *testing.T) {
 		err := errors.Join(harness.CopyProgram(m.Binary, root+"/opt/ssi"), vmtest.PrepareRoot(root, map[string]string{
 			"etc/fstab": "/dev/vda / ext4 defaults 0 1\n", "etc/selinux/config": "SELINUX=enforcing\nSELINUXTYPE=default\n",
 			"etc/machine-id": "0123456789abcdef0123456789abcdef\n"}))
-		if out, failed := exec.Command("unshare", "--fork", "--pid", "--mount-proc", "--root="+root, "sh", "-ec", "rm -rf /.autorelabel /usr/share/doc /usr/share/locale /usr/share/man; "+
+		if out, failed := exec.Command("unshare", "--fork", "--pid", "--mount-proc", "--root="+root, "sh", "-ec", "rm -rf /.autorelabel "+unlabelledExtras+"; "+
 			"setfiles -m -e /proc /etc/selinux/default/contexts/files/file_contexts /").CombinedOutput(); failed != nil {
 			return fmt.Errorf("setfiles: %w: %.1000s", failed, out)
 		}
@@ -126,7 +130,9 @@ func TestMachineSELinux(t *testing.T) {
 
 	debian.Start()
 	debian.Say("policy relabel is required")
-	debian.Off() // it reboots after the relabel
+	ctx, cancel := context.WithTimeout(t.Context(), workTime)
+	defer cancel()
+	testkit.Must(t, debian.Wait(ctx)) // it reboots after the relabel
 	debian.Start()
 	m.LogIn(debian)
 	m.ExpectLine(debian, "echo $(getenforce; stat -c %C /etc/shadow)", "Enforcing system_u:object_r:shadow_t:s0")
