@@ -339,7 +339,9 @@ func (f *found) place(owner string, files []string) {
 				continue
 			}
 			if o.Name == "Place" {
-				if u.From != "" && u.From != file {
+				// `ssi service place` is the way to override a unit file.
+				overrides := path.Base(file) == dropIn && path.Base(u.From) == owner
+				if u.From != "" && u.From != file && !overrides {
 					wrong("%s and %s both place %s; the latter applies", u.From, file, owner)
 				}
 				u.From, leader = file, leaderIn(text)

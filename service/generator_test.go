@@ -165,3 +165,12 @@ func TestStorageServicesRunEverywhere(t *testing.T) {
 		t.Errorf("%v run on one node only", f.Others)
 	}
 }
+
+// The drop-in of `ssi service place` overrides the placement in a unit file without a warning.
+func TestPlaceOverridesUnit(t *testing.T) {
+	f, _ := generate(t, false, map[string]string{etc + "w.service": unitOfCommand(Command{Argv: []string{"/bin/w"}}, "any"),
+		etc + "w.service.d/" + dropIn: "[X-SSI]\nPlace=2\n"})
+	if f.Units["w"].Place != "2" || len(f.Wrong) > 0 {
+		t.Errorf("%+v, with the warnings %q", f.Units, f.Wrong)
+	}
+}
