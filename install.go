@@ -14,6 +14,7 @@ import (
 
 	"ssi/applet"
 	"ssi/cluster"
+	"ssi/cluster/pki"
 	"ssi/init/install"
 	"ssi/internal/config"
 	"ssi/internal/feature"
@@ -46,7 +47,7 @@ func installEnv() install.Env {
 	env := install.Env{
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Terminal: term.IsTerminal(0),
 		Config: exampleConfig, Files: files, Missing: missingFeatures, Found: foundIn, Where: whereIn,
-		Unsupported: feature.Unsupported(),
+		Unsupported: feature.Unsupported, CheckName: pki.CheckClusterName,
 	}
 	env.Links = applet.Links(table(), false)
 	return env

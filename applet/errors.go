@@ -33,6 +33,12 @@ type StatusError int
 
 func (e StatusError) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
+// MultilineError is an error whose lines are printed as they are, such as a list or text to paste.
+type MultilineError struct{ Err error }
+
+func (e *MultilineError) Error() string { return e.Err.Error() }
+func (e *MultilineError) Unwrap() error { return e.Err }
+
 // failed is an error with a status of its own.
 type failed struct {
 	status int
@@ -65,6 +71,9 @@ func statusOf(err error) (status int, silent bool) {
 // message is what a user reads of an error, in one line. What an errno.Error
 // was about to do (Op) is left out: the command's name says it.
 func message(err error) string {
+	if lines, ok := errors.AsType[*MultilineError](err); ok {
+		return strings.TrimSpace(lines.Error())
+	}
 	var f *failed
 	if errors.As(err, &f) {
 		err = f.err

@@ -61,7 +61,7 @@ func (k *CAKey) Format(s fmt.State, _ rune) { fmt.Fprint(s, k.String()) }
 
 // NewCA creates the authority of a new cluster. now is this machine's time.
 func NewCA(name string, now time.Time) (*CAKey, error) {
-	if err := checkClusterName(name); err != nil {
+	if err := CheckClusterName(name); err != nil {
 		return nil, err
 	}
 	var raw [clusterIDLen / 2]byte
@@ -102,7 +102,8 @@ func newAuthority(name, cluster string, now time.Time) (*CAKey, error) {
 	return &CAKey{CA: *ca, key: key}, nil
 }
 
-func checkClusterName(name string) error {
+// CheckClusterName returns an error if a cluster cannot have this name.
+func CheckClusterName(name string) error {
 	if name == "" || len(name) > MaxClusterName {
 		return fmt.Errorf("cluster name has %d bytes; must be 1 to %d", len(name), MaxClusterName)
 	}
@@ -124,7 +125,7 @@ func ParseCA(der []byte) (*CA, error) {
 	if !cert.IsCA || cert.PublicKeyAlgorithm != x509.Ed25519 || !validClusterID(cert.Subject.SerialNumber) {
 		return nil, errors.New("not the CA certificate of an ssi cluster")
 	}
-	if err := checkClusterName(cert.Subject.CommonName); err != nil {
+	if err := CheckClusterName(cert.Subject.CommonName); err != nil {
 		return nil, err
 	}
 	if err := cert.CheckSignatureFrom(cert); err != nil {

@@ -11,7 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"ssi/cluster/pki"
 	"ssi/internal/config"
+	"ssi/internal/feature"
 	"ssi/internal/testkit"
 )
 
@@ -138,6 +140,7 @@ func TestCommands(t *testing.T) {
 	var founded FoundOptions
 	env := Env{
 		Out: &out, Err: &stderr, Terminal: true, Links: []string{"onnode"}, Config: []byte("# c\n"),
+		Unsupported: feature.Unsupported, CheckName: pki.CheckClusterName,
 		Missing: func(context.Context) []string { t.Error("this machine is not asked"); return nil },
 		Found: func(_ context.Context, in string, o FoundOptions) (string, error) {
 			founded = o
@@ -164,6 +167,8 @@ func TestCommands(t *testing.T) {
 		{"not a Linux executable", "", []string{"install", "--root", root, "--program", filepath.Join(root, "etc/debian_version")}},
 		{"no such file", "", []string{"install", "--root", root + "/nosuch"}},
 		{"not a directory", "", []string{"install", "--root", filepath.Join(root, "etc/debian_version")}},
+		{"--name: cluster name", "", []string{"install", "--root", root, "--dry-run", "--name", "a b"}},
+		{"--storage is empty", "", []string{"install", "--root", root, "--storage", ""}},
 		{"nothing was changed:\n  create a cluster: ", "", []string{"install", "--root", root}},
 		{"not confirmed", "yes\n", []string{"uninstall", "--root", root, "--purge"}},
 	} {

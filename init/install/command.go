@@ -30,8 +30,10 @@ type Env struct {
 	// Files are those that a package of ssi brings for other programs, by their paths.
 	Files fs.FS
 
-	// Unsupported is that of Options.
-	Unsupported []string
+	// Unsupported returns Options.Unsupported for the system in a root directory.
+	Unsupported func(root string) []string
+	// CheckName returns an error if a cluster cannot have the name.
+	CheckName func(name string) error
 	// Missing lists the features that this machine's kernel lacks.
 	Missing func(ctx context.Context) []string
 	// Found founds a cluster in the root directory, as `cluster init` does, and
@@ -92,7 +94,12 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 			if hooks {
 				return installHooks(cmd.Context(), env, o.Root)
 			}
-			var err error
+			err := env.CheckName(founding.Name)
+			if err != nil {
+				return applet.Usagef("--name: %v", err)
+			} else if storage == "" && cmd.Flags().Changed("storage") {
+				return applet.Usagef("--storage is empty; it must be %s", storageForms)
+			}
 			if o.Storage, err = ParseStorage(storage, servers); err != nil {
 				return applet.Usagef("%v", err)
 			}
@@ -103,9 +110,9 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 				return err
 			}
 			o.Links, o.Config, o.Files, o.Out = env.Links, env.Config, env.Files, env.Out
-			o.RootFS = mountedAt(o.Root)
+			o.RootFS, o.Unsupported = mountedAt(o.Root), env.Unsupported(o.Root)
 			if o.Root == "/" {
-				o.Missing, o.Unsupported = env.Missing(cmd.Context()), env.Unsupported
+				o.Missing = env.Missing(cmd.Context())
 				o.Update = runUpdateGrub(env)
 				o.Network, o.Addr = ReadNetwork, founding.Addr
 			}
@@ -115,8 +122,10 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 					return env.Found(ctx, o.Root, FoundOptions{Name: founding.Name, Addr: addr})
 				}
 			}
-			if err := Install(cmd.Context(), o); err != nil || o.DryRun {
-				return err
+			if err := Install(cmd.Context(), o); err != nil {
+				return &applet.MultilineError{Err: err}
+			} else if o.DryRun {
+				return nil
 			}
 			enablePAM(cmd.Context(), env, o.Root)
 			_, err = fmt.Fprintln(env.Out,

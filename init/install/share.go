@@ -43,7 +43,7 @@ func checkShared(o Options, c config.Config) (note string, err error) {
 	case flag == "":
 	case c.Root != root || !c.Machine.Services:
 		return "", fmt.Errorf(
-			"nothing was changed: %s: %s has local changes: set root = %q there, and services = true in [machine]",
+			"nothing was changed: %s: %s exists and is kept: set root = %q there, and services = true in [machine]",
 			flag, configFile, root)
 	case root == config.RootNFS && wanted == config.RootCFS:
 		return fmt.Sprintf("the root stays shared by NFS, as %s says; root = %q there changes that at the next start",

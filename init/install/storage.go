@@ -17,6 +17,9 @@ type Storage struct {
 	Table config.Storage // with config.RootCFS
 }
 
+// storageForms are the values of the flag --storage.
+const storageForms = "shared:DEVICE, mirror:DEVICE,DEVICE, nfs:SERVER:/PATH or ceph:MONITOR:/PATH"
+
 // ParseStorage reads the flag --storage; servers is nil if nobody has named them.
 func ParseStorage(text string, servers []int) (Storage, error) {
 	kind, devices, _ := strings.Cut(text, ":")
@@ -30,9 +33,11 @@ func ParseStorage(text string, servers []int) (Storage, error) {
 		}
 		return Storage{Root: config.RootCFS, Table: table}, nil
 	}
-	if _, external := config.RootServers(text); !external && text != "" {
-		return Storage{}, fmt.Errorf("--storage %s: must be shared:DEVICE, mirror:DEVICE,DEVICE, "+
-			"nfs:SERVER:/PATH or ceph:MONITOR:/PATH", text)
+	if kind == "iscsi" {
+		return Storage{}, fmt.Errorf("--storage %s: install with --cfs, and add a [[storage]] table with a target "+
+			"to %s; see takeover.md", text, configFile)
+	} else if _, external := config.RootServers(text); !external && text != "" {
+		return Storage{}, fmt.Errorf("--storage %s: must be %s", text, storageForms)
 	}
 	if servers != nil {
 		return Storage{}, errors.New("--servers requires --storage shared:… or mirror:…")
@@ -75,6 +80,10 @@ func (s Storage) check(c config.Config) error {
 		slices.ContainsFunc(c.Storage, func(t config.Storage) bool { return reflect.DeepEqual(t, s.Table) }) {
 		return nil
 	}
-	return fmt.Errorf("nothing was changed: --storage: %s has local changes: append these lines:%s",
-		configFile, indent(s.toml()))
+	advice := "append these lines"
+	if slices.ContainsFunc(c.Storage, config.Storage.IsRoot) {
+		advice = "replace its table for / with these lines"
+	}
+	return fmt.Errorf("nothing was changed: --storage: %s exists and is kept: %s:%s",
+		configFile, advice, indent(s.toml()))
 }

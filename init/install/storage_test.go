@@ -33,7 +33,8 @@ func TestStorage(t *testing.T) {
 
 		before := tree(t, root)
 		o.Storage, _ = ParseStorage("shared:/dev/other", []int{3, 4})
-		if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), "has local changes: ") ||
+		advice := map[bool]string{true: "is kept: set root", false: "is kept: replace its table"}[want == nil]
+		if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), advice) ||
 			!cmp.Equal(before, tree(t, root)) {
 			t.Errorf("another storage than %s: %v", text, err)
 		}
@@ -47,6 +48,7 @@ func TestWrongStorage(t *testing.T) {
 		says    string
 	}{
 		{"/dev/sdb", nil, "must be shared:DEVICE"},
+		{"iscsi:10.0.0.9", nil, "add a [[storage]] table"},
 		{"shared", nil, "is not a device path"},
 		{"shared:sdb", nil, "is not a device path"},
 		{"mirror:/dev/sdb", nil, "name the disk of each server"},

@@ -40,9 +40,10 @@ func SELinuxUnloaded(root fs.FS) bool {
 	return err != nil && regexp.MustCompile(`(?mi)^\s*SELINUX=\s*"?(enforcing|permissive)`).Match(config)
 }
 
-// Unsupported returns a line for each property of this machine that ssi does not support, with what does not work.
-func Unsupported() (lines []string) {
-	for _, r := range platform(Options{}) {
+// Unsupported returns a line for each property of the system in root that ssi does not support, with what does not
+// work.
+func Unsupported(root string) (lines []string) {
+	for _, r := range platformIn(os.DirFS(root), runtime.GOARCH) {
 		lines = append(lines, r.Name+": "+r.Text+"; "+r.Todo)
 	}
 	return lines

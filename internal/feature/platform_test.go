@@ -3,6 +3,8 @@ package feature
 import (
 	"testing"
 	"testing/fstest"
+
+	"ssi/internal/testkit"
 )
 
 func TestPlatform(t *testing.T) {
@@ -32,5 +34,15 @@ func TestSELinuxUnloaded(t *testing.T) {
 		if root["sys/fs/selinux/enforce"] = (&fstest.MapFile{Data: []byte("0")}); SELinuxUnloaded(root) {
 			t.Errorf("%q: the loaded policy is not noticed", config)
 		}
+	}
+}
+
+// A system that is not running is judged by its configuration.
+func TestUnsupportedInImage(t *testing.T) {
+	root := t.TempDir()
+	before := len(Unsupported(root))
+	testkit.WriteFile(t, root+"/etc/selinux/config", "SELINUX=enforcing\n", 0o644)
+	if lines := Unsupported(root); len(lines) != before+1 {
+		t.Errorf("%q", lines)
 	}
 }
