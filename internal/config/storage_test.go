@@ -50,6 +50,7 @@ initiators = ["iqn.2026-01.x:a", "iqn.2026-01.x:b"]
 		iscsi(`"/"`, `"/srv"`):                   `f:6:1: storage.target: allowed only for a "shared" root`,
 		iscsi("target", "#"):                     "storage.target: missing",
 		iscsi("x:t", "x t"):                      "is not an iSCSI name",
+		iscsi("10.0.0.9", "224.0.0.1"):           "storage.portals: \"224.0.0.1\" cannot be a portal",
 		iscsi("portals", "#"):                    "storage.portals: give 1 to 8",
 		iscsi("10.0.0.9", "filer"):               `"filer" is not an IP address`,
 		iscsi("[fd00::9]:99", "10.0.0.9:3260"):   "10.0.0.9:3260 is listed twice",

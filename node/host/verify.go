@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/iscsi"
 	"ssi/internal/config"
 	"ssi/netboot/initramfs"
 )
@@ -41,6 +42,7 @@ func (s Settings) Verify(running config.Config, webPort string) error {
 		{"netboot.modules", netboot, func() error { return pathsExist(c.Netboot.Modules) }},
 		{"netboot.include", netboot, func() error { return pathsExist(c.Netboot.Include...) }},
 		{"netboot.classes", netboot, func() error { return initramfs.CheckClasses(c.Netboot.Classes) }},
+		{"storage.target", changed("storage"), func() error { return canLogIn(c.Storage, iscsi.Daemon) }},
 	} {
 		if !v.needed {
 			continue
@@ -62,6 +64,15 @@ func canListen(addr, ownPort string) error {
 		return nil
 	}
 	return err
+}
+
+// canLogIn checks that the daemon of open-iscsi is installed if a table needs it.
+func canLogIn(tables []config.Storage, daemon string) error {
+	needed := slices.ContainsFunc(tables, func(t config.Storage) bool { return t.Target != "" })
+	if err := pathsExist(daemon); err != nil && needed {
+		return fmt.Errorf("%w; install open-iscsi", err)
+	}
+	return nil
 }
 
 // pathsExist checks those of the values that are absolute paths.
