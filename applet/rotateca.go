@@ -69,7 +69,8 @@ func requireOneVersion(ctx context.Context, env *Env) error {
 		}
 		runs, err := statusOf(n.Node)
 		if err != nil {
-			return fmt.Errorf("cannot get the version of node %d: %s; nothing was changed", n.Node, message(err))
+			return fmt.Errorf("cannot get the version of node %d: %s; nothing was changed: "+
+				"try again when it responds or is DOWN", n.Node, message(err))
 		}
 		if runs.Version != own.Version || runs.Switching || len(runs.Behind) > 0 {
 			return fmt.Errorf("node %d does not run version %s in all its daemons; finish the upgrade first "+
