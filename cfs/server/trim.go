@@ -37,8 +37,8 @@ func (s *Server) trim(l *link, r *rpc.Request) {
 	})
 }
 
-// splitTrim returns the part of a range that one request trims, and the rest. Only ext4 and XFS are known to report the
-// end of their disk, by EINVAL. The addresses of Btrfs are logical, and have no end.
+// splitTrim returns the part of a range that one request trims, and the rest. Only ext4 and XFS are known to report
+// the end of their disk, by EINVAL. The addresses of Btrfs are logical, and have no end.
 func splitTrim(asked rpc.TrimRange, fsType int64) (part, rest rpc.TrimRange) {
 	if asked.Length <= maxTrim || fsType != unix.EXT4_SUPER_MAGIC && fsType != unix.XFS_SUPER_MAGIC {
 		return asked, rest

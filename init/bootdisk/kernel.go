@@ -55,7 +55,7 @@ func (u *update) provide(ctx context.Context, release string, shared bool) error
 		err = u.runHooks(ctx, "postinst", release)
 	}
 	if err == nil {
-		err = syncFS(filepath.Join(u.Root, "boot"))
+		err = syncFS(filepath.Join(u.Root, "boot")) // for the boot loader; see replaceMenu
 	}
 	if err == nil && outdated && u.tried() != "" {
 		err = u.forgetTrial(ctx)

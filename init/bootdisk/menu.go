@@ -94,7 +94,22 @@ func (u *update) writeEntries(path, text string) error {
 			return fmt.Errorf("the kernel hooks of the boot disk did not create %s", m[1])
 		}
 	}
-	return whole.Write(path, 0o600, []byte(text))
+	return replaceMenu(path, text)
+}
+
+// replaceMenu replaces a file that the boot loader reads. A loader does not replay the journal, so fsync(2) is not
+// enough: syncfs(2) writes the new inode to its place before a name refers to it, and then the directory.
+func replaceMenu(path, text string) error {
+	dir := filepath.Dir(path)
+	if err := whole.Create(path, 0o600, func(f *os.File) error {
+		if _, err := f.WriteString(text); err != nil {
+			return err
+		}
+		return syncFS(dir)
+	}); err != nil {
+		return err
+	}
+	return syncFS(dir)
 }
 
 // writePrevious writes the systemd-boot entry of the fallback, or removes it.

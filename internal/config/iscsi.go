@@ -26,7 +26,7 @@ func ParsePortal(text string) (netip.AddrPort, error) {
 		return portal, fmt.Errorf(`%q is not an IP address, such as "10.0.0.9" or "[fd00::9]:3260"`, text)
 	}
 	if a := portal.Addr(); a.IsUnspecified() || a.IsMulticast() || a.Is6() && a.IsLinkLocalUnicast() {
-		return portal, fmt.Errorf("%q cannot be a portal: use the target's unicast address, not a link-local one", text)
+		return portal, fmt.Errorf("%q cannot be a portal: use a unicast address that is not link-local", text)
 	}
 	return portal, nil
 }
