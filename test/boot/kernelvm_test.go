@@ -197,7 +197,7 @@ debugfs -w -R "fallocate /var/lib/ssi/filler 0 $((free - 75000))" disk.img`)
 
 	s.step("the new kernel fails once")
 	s.restart(second, 2)
-	second.Say(`Trying Linux (?s:.*)Loading, please wait`)
+	second.Say(`Trying Linux (?s:.*)ssi-root: `) // the initramfs checks the root
 	s.restart(second, 2)
 	s.await("ssi kernel", "kernel "+s.new+" did not start, so this machine has returned to "+s.old)
 	s.kernels("node2", s.old, s.old, "-")
