@@ -40,18 +40,23 @@ func (t *Transport) accept(l net.Listener) error {
 			}
 			return fmt.Errorf("ics: accept: %w", err)
 		}
-		addr := sourceOf(raw)
-		leave, why := t.enter(addr)
-		if why != nil {
-			t.refusals.log(addr, why)
-			_ = raw.Close() // a stranger gets nothing, not even an alert
-			continue
-		}
-		c := t.track(raw, true)
-		if c == nil || !t.spawn(func() { t.receive(c, addr, leave) }) {
-			leave()
-			_ = raw.Close() // the transport is closing
-		}
+		t.ServeConn(raw)
+	}
+}
+
+// ServeConn takes a connection that was accepted elsewhere. It does not block.
+func (t *Transport) ServeConn(raw net.Conn) {
+	addr := sourceOf(raw)
+	leave, why := t.enter(addr)
+	if why != nil {
+		t.refusals.log(addr, why)
+		_ = raw.Close() // a stranger gets nothing, not even an alert
+		return
+	}
+	c := t.track(raw, true)
+	if c == nil || !t.spawn(func() { t.receive(c, addr, leave) }) {
+		leave()
+		_ = raw.Close() // the transport is closing
 	}
 }
 
@@ -125,7 +130,7 @@ func (t *Transport) handshake(c *conn) (accepted, *tls.Conn, hello, error) {
 // answer sends the reply to a hello; false if the connection is of no use.
 func (t *Transport) answer(c *conn, refusal *errno.Error) bool {
 	_ = c.SetWriteDeadline(time.Now().Add(t.limits.Handshake)) // a dead descriptor fails in Write
-	_, err := c.Write(reply{incarnation: t.cfg.Incarnation, refusal: refusal}.encode())
+	_, err := c.Write(reply{incarnation: t.cfg.Incarnation, refusal: refusal, pooled: c.pooled}.encode())
 	if err != nil {
 		c.abort(nil)
 		return false
@@ -227,7 +232,6 @@ func (t *Transport) establish(ctx context.Context, p *peer, proto string, h hell
 		return nil, dialError(p.node, addr, err)
 	}
 	c.identify(tc, p.node, "", proto)
-	h.incarnation, h.epoch = t.cfg.Incarnation, t.view.Load().epoch
 	refusal, err := c.greet(h)
 	if !stop() && err == nil {
 		err = context.Cause(ctx) // the deadline struck; it may still be set
@@ -255,8 +259,9 @@ func (t *Transport) establish(ctx context.Context, p *peer, proto string, h hell
 // greet says hello and reads the answer. Only then does a client know that the
 // server took its certificate: a TLS 1.3 handshake ends before that.
 func (c *conn) greet(h hello) (refusal *errno.Error, err error) {
-	_, werr := c.Conn.Write(h.encode())
-	body, err := wire.ReadFrame(c.Conn, maxReply) // also after a failed write: the alert says why
+	h.incarnation, h.epoch = c.t.cfg.Incarnation, c.t.view.Load().epoch
+	_, werr := c.write(h.encode())
+	body, err := wire.ReadFrame(readerFunc(c.read), maxReply) // also after a failed write: the alert says why
 	if err != nil {
 		return nil, errors.Join(err, werr)
 	}
@@ -265,6 +270,7 @@ func (c *conn) greet(h hello) (refusal *errno.Error, err error) {
 		return nil, err
 	}
 	c.incarnation.Store(uint64(r.incarnation))
+	c.pooled = h.pooled && r.pooled
 	return r.refusal, nil
 }
 

@@ -16,14 +16,19 @@ const (
 // OpenBulk opens a stream to the handler of a name on a node (this node too).
 // It returns when the handler's node accepted it. ctx bounds the opening only.
 func (t *Transport) OpenBulk(ctx context.Context, to id.Node, name string, header []byte) (Stream, error) {
-	s, err := t.openBulk(ctx, to, name, header)
+	return t.open(ctx, to, hello{name: name, header: header})
+}
+
+func (t *Transport) open(ctx context.Context, to id.Node, h hello) (Stream, error) {
+	s, err := t.openStream(ctx, to, h)
 	if err != nil {
-		return nil, withOp(err, "open "+name, to)
+		return nil, withOp(err, "open "+h.name, to)
 	}
 	return s, nil
 }
 
-func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, header []byte) (*conn, error) {
+func (t *Transport) openStream(ctx context.Context, to id.Node, h hello) (Stream, error) {
+	name, header := h.name, h.header
 	if name == "" || len(name) > MaxBulkName || len(header) > MaxBulkHeader {
 		return nil, errno.New(errno.Invalid, "", to, "name of %d bytes, header of %d: too long",
 			len(name), len(header))
@@ -44,11 +49,15 @@ func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, heade
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
-	h := hello{to: l.Incarnation, name: name, header: header}
+	h.to = l.Incarnation
+	key := poolKey{peer: to, name: name, narrow: p.narrow.Load(), service: t.service.Load()}
 	var c *conn
-	if to == t.cfg.Self {
+	switch {
+	case to == t.cfg.Self:
 		c, err = t.openSelf(h)
-	} else {
+	case h.pooled:
+		c, err = t.dialPooled(ctx, p, key, h)
+	default:
 		c, err = t.dial(ctx, p, protoBulk, h)
 	}
 	if err != nil {
@@ -59,38 +68,43 @@ func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, heade
 		return nil, err
 	}
 	c.own(t.control(name), func(error) { release() })
+	if c.pooled {
+		return newPooledStream(c, func() { t.pool.put(key, c) }), nil
+	}
 	return c, nil
 }
 
 // Hasten is for a stream of small messages that somebody waits for, before its first use. Its reader waits as those of
 // calls do (direct.go). A writer that is held up takes a thread, and only Abort wakes it.
 func Hasten(s Stream) {
-	c, ours := s.(*conn)
-	if !ours || c.sock == nil {
-		return
-	}
-	d, is := c.t.directly(c, &c.t.nearStream).(*direct)
-	if !is {
-		return
-	}
-	c.sock.Conn, c.sock.fast, d.yields = d, d, true
+	withConn(s, func(c *conn) {
+		if c.sock == nil || c.sock.fast != nil {
+			return
+		}
+		if d, is := c.t.directly(c, &c.t.nearStream).(*direct); is {
+			c.sock.Conn, c.sock.fast, d.yields = d, d, true
+		}
+	})
 }
 
 // SurviveOutages keeps a stream open while this node is fenced. It is for streams that cannot be resumed and that
 // need no lease. The stream still ends when a view shows that either node was declared dead.
 func SurviveOutages(s Stream) {
-	if c, ours := s.(*conn); ours {
+	withConn(s, func(c *conn) {
 		c.t.mu.Lock()
 		defer c.t.mu.Unlock()
 		c.control, c.survives = true, true
-	}
+	})
 }
 
 // Abort ends a stream at once, and wakes who reads or writes it. The other side reads an error after what was sent,
 // unless CloseWrite has come before.
 func Abort(s Stream) {
-	if c, ours := s.(*conn); ours {
-		c.abort(net.ErrClosed)
+	switch s := s.(type) {
+	case *conn:
+		s.abort(net.ErrClosed)
+	case *pooledStream:
+		s.abort()
 	}
 }
 
@@ -111,7 +125,7 @@ func (t *Transport) serveBulk(c *conn, from Remote, h hello) {
 		cancel()
 	}
 	handler, release, refusal := t.admitBulk(from, h, control)
-	if refusal != nil {
+	if c.pooled = h.pooled && refusal == nil; refusal != nil {
 		t.answer(c, refusal)
 		_ = c.Close() // orderly, so that the refusal is read
 		return
@@ -159,8 +173,12 @@ func (t *Transport) runBulk(c *conn, from Remote, h hello, handler BulkHandler, 
 	if s := t.service.Load(); !control && !s.ok {
 		c.abort(errno.New(errno.Fenced, "", t.cfg.Self, "fenced: %s", s.why)) // fenced between admission and here
 	}
-	handler(ctx, from, h.header, c)
-	_ = c.Close() // the handler said all it had to
+	var s Stream = c
+	if c.pooled {
+		s = newPooledStream(c, func() { t.serveNext(c, from) })
+	}
+	handler(ctx, from, h.header, s)
+	_ = s.Close() // the handler said all it had to
 }
 
 // openSelf is OpenBulk to this node, without the network.

@@ -41,6 +41,7 @@ type conn struct {
 	counted Traffic // the totals at the last TakeTraffic, which alone uses them
 
 	survives bool // see SurviveOutages; Transport.mu
+	pooled   bool // the outcome of the last hello
 
 	incarnation atomic.Uint64 // of the peer, from its hello; 0: not known yet
 	cause       atomic.Pointer[error]
@@ -117,12 +118,20 @@ func (c *conn) forget() {
 	c.once.Do(func() {
 		c.t.mu.Lock()
 		delete(c.t.conns, c)
-		ended := c.ended
 		c.t.mu.Unlock()
-		if ended != nil {
-			ended(c.causeOfEnd())
-		}
+		c.disown()
 	})
+}
+
+// disown ends the stream of a connection, which may stay open; see own.
+func (c *conn) disown() {
+	c.t.mu.Lock()
+	ended := c.ended
+	c.ended, c.control, c.survives = nil, false, false
+	c.t.mu.Unlock()
+	if ended != nil {
+		ended(c.causeOfEnd())
+	}
 }
 
 // own has ended called when the connection ends: to give back the place of a stream, and to end the
@@ -165,13 +174,16 @@ func (c *conn) Write(b []byte) (int, error) {
 	return n, c.explain(err)
 }
 
-func (c *conn) read(b []byte) (int, error) {
+func (c *conn) read(b []byte) (int, error) { return c.readFrom(c.Conn, b) }
+
+// readFrom reads from r, which is c.Conn or reads from it.
+func (c *conn) readFrom(r io.Reader, b []byte) (int, error) {
 	if c.sock == nil || c.sock.raw == nil {
-		return c.Conn.Read(b)
+		return r.Read(b)
 	}
 	c.rmu.Lock()
 	defer c.rmu.Unlock()
-	return c.sock.readPaced(c.Conn, b)
+	return c.sock.readPaced(r, b)
 }
 
 func (c *conn) write(b []byte) (int, error) {

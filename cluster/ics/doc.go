@@ -27,6 +27,12 @@
 // while it is transmitted, so large data should use ssi-bulk. A stream has at most 64 items or 1 MiB in flight; the
 // rest waits at the sender. A small item costs as much as a call, so senders should batch.
 //
+// # Streams
+//
+// OpenBulk makes a connection for each stream. OpenPooled frames the data (pooled.go), so that the connection can
+// carry another stream once both sides have ended the last one (pool.go). The peer checks membership and fencing for
+// every stream. A peer that does not know pooled streams ignores the offer, and gets a plain one.
+//
 // # Interconnects
 //
 // A peer may have an address on each network that connects the nodes. A new connection uses the first address that
@@ -71,6 +77,7 @@
 //   - one per running handler, unless it runs in the reading goroutine;
 //   - per call connection, one that detects closure and one while writes are backlogged;
 //   - per peer with messages to send, a writer and one that detects closure;
+//   - one per pooled stream that has ended, until the peer ends it too; on the server, until the next hello;
 //   - one per peer whose path is being tested;
 //   - one per address while connecting to a peer with several addresses.
 //
@@ -80,7 +87,8 @@
 // one queue. refusals.mu, link.mu, peer.mu, eager.mu, the locks of the handshake quotas (rate.Places), and
 // clientConn.mu and serverConn.mu (call tables) are leaf locks. No two of these locks are held together. A
 // connection's rmu and wmu serialise its reads and writes and are taken before socket.wmu; none of the three is
-// taken under Transport.mu.
+// taken under Transport.mu. The locks of a pooledStream are taken before those of its connection and Transport.mu.
+// pool.mu is a leaf lock.
 //
 // # Invariants
 //

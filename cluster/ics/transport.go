@@ -26,6 +26,7 @@ type Transport struct {
 	refusals   *refusals
 	joins      chan struct{} // one place per join conversation
 	turns      turns
+	pool       pool
 	near       atomic.Bool // see direct
 	nearStream atomic.Bool // likewise, of the streams of Hasten
 	buffers    sync.Pool   // of *[]byte: frames of calls on their way out
@@ -334,6 +335,7 @@ func (t *Transport) Close() error {
 		p.life.Load().end(cause)
 	}
 	t.wg.Wait()
+	t.pool.discard(func(*idleConn) bool { return true })
 	return nil
 }
 

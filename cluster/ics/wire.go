@@ -18,7 +18,8 @@ import (
 const (
 	helloVersion = 1
 	helloFixed   = 1 + 8 + 8 + 8 + 1 // version, incarnation, epoch, to, length of name
-	maxHello     = helloFixed + MaxBulkName + MaxBulkHeader
+	maxHello     = helloFixed + MaxBulkName + 4 + MaxBulkHeader + 1
+	flagPooled   = 1 // in an optional byte at the end of a hello, and of a reply that is no refusal
 	maxReply     = 4 << 10
 	maxReplyText = 2 << 10
 )
@@ -31,7 +32,8 @@ type hello struct {
 	epoch       id.Epoch
 	to          id.Incarnation // the life it means to talk to; 0: any
 	name        string         // ssi-bulk: which service
-	header      []byte         // ssi-bulk: for its handler; the rest of the frame
+	header      []byte         // ssi-bulk: for its handler
+	pooled      bool           // ssi-bulk: the client offers a pooled stream; older nodes ignore this
 }
 
 func (h hello) encode() []byte {
@@ -44,6 +46,9 @@ func (h hello) encode() []byte {
 	b = append(b, h.name...)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(h.header)))
 	b = append(b, h.header...)
+	if h.pooled {
+		b = append(b, flagPooled)
+	}
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	return b
 }
@@ -60,6 +65,7 @@ func decodeHello(b []byte) (hello, error) {
 	if r.Bad || len(name) > MaxBulkName || size > MaxBulkHeader {
 		return hello{}, fmt.Errorf("hello: %w", errShort)
 	}
+	h.pooled = r.Uint(1) == flagPooled
 	return h, nil
 }
 
@@ -67,15 +73,19 @@ func decodeHello(b []byte) (hello, error) {
 type reply struct {
 	incarnation id.Incarnation
 	refusal     *errno.Error
+	pooled      bool // the server accepts the offer in the hello
 }
 
 func (r reply) encode() []byte {
 	b := make([]byte, 4, 64)
 	b = append(b, helloVersion)
 	b = binary.BigEndian.AppendUint64(b, uint64(r.incarnation))
-	if r.refusal == nil {
+	switch {
+	case r.pooled:
+		b = append(b, 0, flagPooled)
+	case r.refusal == nil:
 		b = append(b, 0)
-	} else {
+	default:
 		text := r.refusal.Text
 		b = append(b, 1, byte(r.refusal.Kind))
 		b = append(b, text[:min(len(text), maxReplyText)]...)
@@ -95,6 +105,7 @@ func decodeReply(b []byte, from id.Node) (reply, error) {
 		}
 		r.refusal = &errno.Error{Node: from, Kind: errno.Kind(b[10]), Text: oneLine(b[11:])}
 	}
+	r.pooled = b[9] == 0 && len(b) > 10 && b[10] == flagPooled
 	return r, nil
 }
 
