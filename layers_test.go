@@ -21,6 +21,7 @@ internal/ctxnode internal/gate internal/human internal/netconf internal/special 
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time
 cluster                                              # runs the core
+cluster/endpoint                                     # the transport of a daemon other than the node daemon
 cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall cluster/detour cluster/iod   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls; routes around a failed interconnect; the role for IPC and devices
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together

@@ -12,6 +12,7 @@ import (
 	"ssi/cluster"
 	"ssi/cluster/control"
 	"ssi/cluster/detour"
+	"ssi/cluster/endpoint"
 	"ssi/cluster/firewall"
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
@@ -105,6 +106,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	}
 	leases = cfs.NewLeases(c, n.files, n.log)
 	a.add(Part{Name: "cfs-lease", Run: leases.Run, Status: leases.Status})
+	endpoint.Register(local, c)
 	io, err := iod.NewControl(n.keep, c, local, n.log)
 	if err != nil {
 		return nil, err

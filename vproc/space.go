@@ -136,6 +136,7 @@ func Open(c Config) (s *Space, err error) {
 	t.HandleBulk(rexec.Pages, func(_ context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
 		s.rexec.HandlePages(from.Node, stream)
 	})
+	registerDirect(t, c.API, s.rexec)
 	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))

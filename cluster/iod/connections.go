@@ -1,26 +1,12 @@
 package iod
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
 
-	"ssi/cluster/ics"
 	"ssi/internal/keeper"
 )
-
-// dial connects to the role on another node.
-func dial(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := ics.DialTCP(ctx, addr)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := c.Write([]byte{Apart}); err != nil { // the buffer of a new socket has room
-		return nil, errors.Join(err, c.Close())
-	}
-	return c, nil
-}
 
 // listener is a net.Listener of the connections that the node daemon passes on.
 type listener struct{ *net.UnixConn }

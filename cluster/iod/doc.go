@@ -3,10 +3,9 @@
 // node assembles. This package provides them with a Host.
 //
 // iod is a separate process so that its I/O bypasses the node daemon and survives that daemon's exit. It has its own
-// transport (package ics), whose connections go to the cluster port and begin with the byte Apart; the receiving
-// node daemon hands the descriptor to its iod. The node daemon also forwards the IPC system calls that the seccomp
-// supervisor intercepts to iod's syscall dispatcher (gate.Desk), and reports the membership. PID 1 keeps all three
-// channels open, so either daemon may be killed.
+// transport (package endpoint), whose connections begin with the byte Apart. The node daemon also forwards the IPC
+// system calls that the seccomp supervisor intercepts to iod's syscall dispatcher (gate.Desk). PID 1 keeps the
+// channels between the two open, so either daemon may be killed.
 //
 // A node has no iod if it or its PID 1 runs a version without one. Its kernel then handles the calls locally, and
 // Host.Call reports this to other nodes.

@@ -7,13 +7,12 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"ssi/cluster/endpoint"
 	"ssi/cluster/ics"
-	"ssi/cluster/pki"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/gate"
@@ -54,13 +53,12 @@ type Host struct {
 	Sections   Sections
 	HandedOver bool
 
-	slots       slotTable
-	credentials *pki.Credentials
-	runsOn      func(context.Context, id.Node) (bool, error) // asks the daemon
-	revocations atomic.Pointer[map[id.Node]time.Time]        // of the plan: a handshake must not wait for mu
+	slots    slotTable
+	endpoint *endpoint.Endpoint
+	runsOn   func(context.Context, id.Node) (bool, error) // asks the daemon
 
 	mu      sync.Mutex
-	plan    plan
+	plan    endpoint.Plan
 	fenced  time.Time     // since when; zero: it serves
 	resumed time.Time     // when it was last unfenced
 	joining bool          // the other members are not known yet
@@ -79,7 +77,7 @@ type life struct {
 }
 
 // follow takes a new plan.
-func (h *Host) follow(p plan) {
+func (h *Host) follow(p endpoint.Plan) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	anew := h.plan.Life != 0 && h.plan.Life != p.Life // for the others this node was dead
@@ -92,25 +90,19 @@ func (h *Host) follow(p plan) {
 		h.fenced, h.resumed = time.Time{}, time.Now()
 	}
 	h.joining = !p.Serving.OK && (h.joining || anew)
-	h.revocations.Store(&p.Revoked)
-	if anew {
-		h.Transport.SetView(h.plan.Epoch, nil)
-	}
 	for n, l := range h.lives {
 		if now := p.Peers[n]; n != h.Self && (anew || !now.Member || now.Incarnation != l.id) {
 			l.end(ErrGone)
 			delete(h.lives, n)
 		}
 	}
-	if p.Serving.OK {
-		h.Transport.SetView(p.Epoch, p.Peers)
+	if h.endpoint.Apply(p); p.Serving.OK {
 		for n, peer := range p.Peers {
 			if peer.Member && h.lives[n] == nil {
 				h.lives[n] = newLife(peer.Incarnation)
 			}
 		}
 	}
-	h.Transport.SetServing(p.Serving.OK, p.Serving.Cause)
 	h.plan = p
 	close(h.changed)
 	h.changed = make(chan struct{})
@@ -155,10 +147,10 @@ func (h *Host) Call(ctx context.Context, n id.Node, method string, req, reply pr
 	return h.Try(ctx, n, func(ctx context.Context) error { return h.Transport.Call(ctx, n, method, req, reply) })
 }
 
-// Open is Transport.OpenBulk, tried as by Call.
+// Open is Transport.OpenPooled, tried as by Call.
 func (h *Host) Open(ctx context.Context, n id.Node, name string, header []byte) (s ics.Stream, err error) {
 	err = h.Try(ctx, n, func(ctx context.Context) (err error) {
-		s, err = h.Transport.OpenBulk(ctx, n, name, header)
+		s, err = h.Transport.OpenPooled(ctx, n, name, header)
 		return err
 	})
 	return s, err

@@ -2,7 +2,6 @@ package iod
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -20,8 +19,8 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"ssi/cluster"
+	"ssi/cluster/endpoint"
 	"ssi/cluster/ics"
-	"ssi/cluster/pki"
 	"ssi/internal/api"
 	"ssi/internal/gate"
 	"ssi/internal/id"
@@ -99,7 +98,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	parts := assemble(h)
 	var wg group
 	_, known := h.Members()
-	wg.run("plans", func() { fail(h.followDaemon(ctx, stateDir)) })
+	wg.run("plans", func() { fail(h.endpoint.Follow(ctx, h.follow)) })
 	select {
 	case <-known:
 		err = h.serve(ctx, fail, &wg, parts)
@@ -168,13 +167,8 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, err := pki.Load(stateDir)
-	if err != nil {
-		return nil, err
-	}
 	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}), joining: true,
 		lives: map[id.Node]*life{ident.Node: newLife(0)}}
-	h.credentials = pki.NewCredentials(m, h.revoked)
 	h.lives[h.Self].runs = true
 	h.runsOn = func(ctx context.Context, n id.Node) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
@@ -200,22 +194,17 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		}}); err != nil {
 		return nil, err
 	}
-	h.Transport, err = ics.New(ics.Config{Self: h.Self, Log: log, Dial: dial,
-		Credentials: h.credentials,
+	h.endpoint, err = endpoint.New(endpoint.Config{Self: h.Self, StateDir: stateDir, FirstByte: Apart, Log: log,
 		Limits: ics.Limits{StreamsPerPeer: streamsPerPeer, CallsPerConn: callsPerConn,
 			BackoffMax: 200 * time.Millisecond}})
 	if err != nil {
 		return nil, err
 	}
+	h.Transport = h.endpoint.Transport
 	h.Transport.Handle(callPing, ics.Unary(func(_ context.Context, e *emptypb.Empty) (*emptypb.Empty, error) {
 		return e, nil
 	}))
 	return h, nil
-}
-
-func (h *Host) revoked(who pki.Identity) bool {
-	before := (*h.revocations.Load())[who.Node]
-	return !before.IsZero() && !who.NotBefore.After(before)
 }
 
 // serve starts the parts, and lets the others in.
@@ -259,40 +248,6 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *group, parts []P
 	wg.run("calls", func() { h.Calls.Serve(ctx) })
 	h.Keep.AddProbe(func(context.Context) { _, _ = h.Serves(), statusOf(parts) }) // takes the central locks
 	wg.run("reports", func() { report(ctx, parts) })
-	return nil
-}
-
-// followDaemon takes the plans of the node daemon and of those after it, until ctx ends or one of them is
-// another node.
-func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
-	var rotation uint64
-	for range retry.Until(ctx, 10*time.Millisecond, 100*time.Millisecond) {
-		c, err := api.Dial(ctx)
-		if err != nil {
-			continue
-		}
-		if m, err := pki.Load(stateDir); err == nil && !m.SameKey(h.credentials.Material()) {
-			return errors.Join(errors.New("this machine has rejoined with a different certificate"), c.Close())
-		}
-		_ = c.Stream(ctx, methodPlan, struct{}{}, func(text json.RawMessage) error { // until it is killed
-			var p plan
-			if err := json.Unmarshal(text, &p); err != nil {
-				return err
-			}
-			if h.follow(p); p.Rotation == rotation {
-				return nil
-			}
-			m, err := pki.Load(stateDir)
-			if err != nil || !m.SameKey(h.credentials.Material()) {
-				return errors.Join(errors.New("cannot load the renewed certificate"), err) // the loop retries
-			}
-			rotation = p.Rotation
-			h.credentials.Set(m)
-			h.Transport.Recheck()
-			return nil
-		})
-		_ = c.Close()
-	}
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"log/slog"
 	"net"
 	"os"
@@ -45,6 +46,8 @@ type CoordinatorConfig struct {
 	KeepsContext func() bool
 	// DialRexecd opens a connection of the given type to the local rexecd.
 	DialRexecd func(connType byte, node id.Node) (net.Conn, error)
+	// Direct reports whether rexecd can open streams to other nodes by itself.
+	Direct func() bool
 	// WatchSurrogate keeps the location of a migrated process in Places until its surrogate exits.
 	WatchSurrogate func(id.PID)
 	// OutageWithin reports whether this node was out of contact with the cluster during the given period.
@@ -206,8 +209,13 @@ func (co *Coordinator) Fixed(pid id.PID) error {
 	return cmp.Or(o.checkProcessSpace(), o.checkPermission())
 }
 
-// connectAndSubmit opens a stream to the target for each process, and submits the orders.
+// connectAndSubmit submits the orders. If rexecd cannot reach the target directly, it opens a stream for each process.
 func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
+	if co.c.Direct() {
+		if err := co.submit(ctx, g, true); !errors.Is(err, errIndirect) {
+			return err
+		}
+	}
 	opening, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
 	for _, m := range g {
@@ -220,7 +228,7 @@ func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
 		m.setStream(conn)
 		defer m.hangUp()
 	}
-	return co.submit(g)
+	return co.submit(ctx, g, false)
 }
 
 // begin marks the processes as migrating. After success, end must be called.

@@ -1,7 +1,7 @@
 // Package migrate moves running processes between nodes. A migrated process becomes a remote command (package rexec),
 // and leaves a surrogate on its home node. A process that runs away from its home node is called a guest.
 //
-// Coordinator runs in the node daemon. It checks a request, connects to the target and sends an order to rexecd.
+// Coordinator runs in the node daemon. It checks a request and sends an order to rexecd.
 // Engine runs in rexecd on both nodes and does the rest. It reaches commands and surrogates only through Host.
 //
 // Start reading at migration.go, which has the steps in order:
@@ -20,6 +20,7 @@
 //	coordinator.go, syscalls.go, launch.go   requests by command, by system call or /proc, and at exec time
 //	checks.go, mounts.go                     which processes may migrate, and whose /dev they get
 //	order.go                                 the protocol between the node daemon and rexecd
+//	direct.go                                streams to the rexecd of other nodes
 //	stream.go, query.go                      the protocol between source and target
 //	source.go, group.go, route.go            one process on the source; several; leaving home or another node
 //	target.go, group_target.go               one process on the target; several
@@ -31,9 +32,10 @@
 //
 // # Goroutines, locks and limits
 //
-// During a migration, each side has a thread for ptrace(2), and the target also has a reader goroutine. The node
-// daemon copies each stream with two goroutines. EngineConfig.Tasks owns those that finish post-copy or an
-// interrupted migration, and those that free old memory.
+// During a migration, each side has a thread for ptrace(2), and the target also has a reader goroutine. The
+// source has one that reads from the node daemon, which has two for each stream that is not direct. Each direct tunnel
+// has one. EngineConfig.Tasks owns those that finish post-copy or an interrupted migration, and those that free old
+// memory.
 //
 // The Lock in each configuration belongs to the daemon, and is never held while calling Host. The other locks are leaf
 // locks.

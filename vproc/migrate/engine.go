@@ -2,7 +2,6 @@ package migrate
 
 import (
 	"context"
-	"encoding/binary"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -26,6 +25,9 @@ type EngineConfig struct {
 	Tasks  *sync.WaitGroup  // owns the goroutines that outlive a connection
 	Notify func(msg []byte) // sends a control message to the node daemon, without blocking
 
+	// Dial opens a direct stream to the rexecd of a node, which passes it to Serve with the given type. If it returns
+	// errors.ErrUnsupported or is nil, the stream must go through the node daemons.
+	Dial func(ctx context.Context, n id.Node, connType byte) (net.Conn, error)
 	// OutageWithin is postcopy.Config.OutageWithin.
 	OutageWithin func(time.Duration) bool
 	// Context opens the mount namespace and root with a node's /dev; see rexec.DaemonConfig. It may be nil.
@@ -46,22 +48,26 @@ type Engine struct {
 	interrupted []*interrupted  // from Recover until they are resumed
 	commits     []*storedCommit // likewise
 	pending     map[*pending]bool
+
+	dialers   sync.WaitGroup // of openTunnel
+	tunnelsMu sync.Mutex
+	tunnels   map[id.Node]bool // direct tunnels that are open or opening
 }
 
 // NewEngine returns an Engine that works until ctx ends. To shut it down, call Disconnect, wait for c.Tasks, and call
 // Close.
 func NewEngine(ctx context.Context, c EngineConfig) *Engine {
-	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{}}
+	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{},
+		tunnels: map[id.Node]bool{}}
 	e.pages = newPageService(e)
-	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
-		c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
-	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
+	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel,
+		Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
 		HostsDir: filepath.Join(c.RunDir, "socket-hosts"), OutageWithin: c.OutageWithin})
 	return e
 }
 
-// Serve serves a connection from the node daemon. If its type is unrelated to migration, Serve returns false and
-// leaves the connection untouched.
+// Serve serves a direct stream or a connection from the node daemon. If its type is unrelated to migration, Serve
+// returns false and leaves the connection untouched.
 func (eng *Engine) Serve(connType byte, node id.Node, conn net.Conn) bool {
 	switch connType {
 	case protocol.ConnOrder:
@@ -115,4 +121,7 @@ func (eng *Engine) Disconnect() {
 }
 
 // Close releases the remaining resources.
-func (eng *Engine) Close() { eng.steering.Close() }
+func (eng *Engine) Close() {
+	eng.steering.Close()
+	eng.dialers.Wait()
+}

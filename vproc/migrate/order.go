@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 )
@@ -39,10 +41,11 @@ type order struct {
 	Context   id.Node // the node whose /dev the process gets, or 0 for the target
 
 	ReportCommit bool // the node daemon understands replyCommitting and replyCommitted
+	Direct       bool // rexecd connects to the target
 }
 
-// Replies of rexecd. The node daemon sends it a JSON array of orders, and for each order a socket that leads to the
-// target.
+// Replies of rexecd. The node daemon sends it a JSON array of orders, and for each order that is not direct a
+// socket that leads to the target.
 const (
 	replyInterrupted = protocol.KindAwake  // see inject.Seize
 	replyLeftHome    = protocol.KindPlaced // a process (4 bytes) has left its home
@@ -50,12 +53,20 @@ const (
 
 	replyCommitting = protocol.KindSignal // the commit is next; the node daemon answers with commitAck
 	replyCommitted  = protocol.KindClosed // a process (4 bytes) runs on the target
+	replyIndirect   = protocol.KindWanted // a direct order was not started; replaces replyDone
 )
 
-const commitAck = '!'
+// The bytes that the node daemon may send after the orders.
+const (
+	commitAck   = '!'
+	cancelOrder = 'x' // close the direct streams
+)
+
+// errIndirect is the result of a direct order that must be repeated through the node daemons.
+var errIndirect = errors.New("rexecd cannot reach the target directly")
 
 // submit passes the orders to rexecd and waits for the result.
-func (co *Coordinator) submit(g group) error {
+func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 	m := g[0]
 	daemon, err := co.c.DialRexecd(protocol.ConnOrder, m.To)
 	if err != nil {
@@ -69,11 +80,15 @@ func (co *Coordinator) submit(g group) error {
 	var fds []int
 	defer func() { stdio.CloseAll(ends...) }()
 	for _, m := range g {
+		m.Direct = direct
+		if orders = append(orders, m.order); direct {
+			continue
+		}
 		ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "migration stream")
 		if err != nil {
 			return err
 		}
-		orders, ends, fds = append(orders, m.order), append(ends, theirs), append(fds, int(theirs.Fd()))
+		ends, fds = append(ends, theirs), append(fds, int(theirs.Fd()))
 		splices.Go(func() {
 			if m.stream.Conn != nil { // an rfork to this node has no stream
 				protocol.Splice(ours, m.stream.Conn)
@@ -86,6 +101,9 @@ func (co *Coordinator) submit(g group) error {
 	if err = cmp.Or(err, json.NewEncoder(daemon).Encode(orders)); err != nil {
 		return err
 	}
+	if direct {
+		defer context.AfterFunc(ctx, func() { _, _ = daemon.Write([]byte{cancelOrder}) })()
+	}
 	for in := (protocol.FrameReader{R: daemon}); ; {
 		switch k, data, err := in.Next(); {
 		case err != nil:
@@ -96,6 +114,8 @@ func (co *Coordinator) submit(g group) error {
 				results[i] = &m.result
 			}
 			return json.Unmarshal(data, &results)
+		case k == replyIndirect:
+			return errIndirect
 		case k == replyInterrupted && m.interrupted != nil:
 			m.interrupted()
 		case k == replyLeftHome && len(data) == 4:
@@ -140,11 +160,9 @@ func (g group) announceCommit() {
 	if !slices.ContainsFunc(g, func(m *source) bool { return m.Guest }) {
 		return
 	}
-	_ = m.daemon.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
-	for b := []byte{0}; b[0] != commitAck; { // the orders end with a newline
-		if _, err := m.daemon.Read(b); err != nil {
-			return
-		}
+	select {
+	case <-m.daemon.acks:
+	case <-time.After(protocol.OpenTimeout):
 	}
 }
 
@@ -153,14 +171,66 @@ func (m *source) reply(k protocol.Kind, data ...byte) {
 	_, _ = m.daemon.Write(protocol.Frame(k, data...))
 }
 
+// orderConn is rexecd's end of the connection on which orders have arrived.
+type orderConn struct {
+	net.Conn
+	rest io.Reader     // what follows the orders
+	acks chan struct{} // receives each commitAck, and is closed when the node daemon has gone; capacity 1
+}
+
+// listen reads until the connection ends. It calls cancel when the node daemon asks for that or has gone.
+func (c *orderConn) listen(cancel func()) {
+	defer cancel()
+	defer close(c.acks)
+	for b := []byte{0}; ; {
+		if _, err := io.ReadFull(c.rest, b); err != nil {
+			return
+		}
+		switch b[0] { // the orders end with a newline
+		case commitAck:
+			poll.Wake(c.acks)
+		case cancelOrder:
+			cancel()
+		}
+	}
+}
+
 // serveOrder performs the migration that submit requests.
 func (eng *Engine) serveOrder(conn net.Conn) {
+	var listener sync.WaitGroup
+	defer listener.Wait()
 	defer func() { _ = conn.Close() }()
-	g, err := readOrders(conn)
+	daemon := &orderConn{Conn: conn, rest: conn, acks: make(chan struct{}, 1)}
+	g, err := readOrders(daemon)
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	listener.Go(func() { daemon.listen(cancel) })
+	var answer []byte
+	if err == nil && g[0].Direct && !g.connectDirect(ctx, eng) {
+		answer = protocol.Frame(replyIndirect)
+	} else {
+		answer = eng.carryOut(g, err)
+	}
+	if len(g) > 0 && g[0].Direct {
+		g.closeStreams() // before the answer, so that a new migration can follow at once
+	} else {
+		defer g.closeStreams() // the node daemon waits for the target
+	}
+	_, _ = protocol.TimeoutConn{Conn: conn}.Write(answer)
+}
+
+func (g group) closeStreams() {
+	for _, m := range slices.Backward(g) {
+		if m.hangUp(); m.stream.Conn != nil {
+			_ = m.stream.Close()
+		}
+	}
+}
+
+// carryOut performs the orders unless err is set, and returns the answer for the node daemon.
+func (eng *Engine) carryOut(g group, err error) []byte {
 	var results []*api.Migration
 	for _, m := range g {
-		defer func() { _ = m.stream.Close() }()
-		defer m.hangUp()
 		m.result.PID, m.result.From, m.result.To = m.PID, eng.c.Node, m.To
 		m.pageService, results = eng.pages, append(results, &m.result)
 		eng.awaitPending(int32(m.PID))
@@ -176,25 +246,33 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 	for _, m := range g {
 		err = cmp.Or(err, m.awaitPages())
 	}
-	text, _ := json.Marshal(results) // these types always marshal
-	answer := protocol.Frame(replyDone, text...)
 	if e, ours := errors.AsType[*errno.Error](err); ours {
-		answer = (&protocol.Failure{Err: e}).Frame()
+		return (&protocol.Failure{Err: e}).Frame()
 	} else if err != nil {
-		answer = protocol.Failf(errno.Other, 0, "%w", err).Frame()
+		return protocol.Failf(errno.Other, 0, "%w", err).Frame()
 	}
-	_, _ = protocol.TimeoutConn{Conn: conn}.Write(answer)
+	text, _ := json.Marshal(results) // these types always marshal
+	return protocol.Frame(replyDone, text...)
 }
 
-// readOrders reads the request of submit. Even on error, the sources returned have open streams.
-func readOrders(conn net.Conn) (g group, err error) {
+// readOrders reads the request of submit. Even on error, the sources returned may have open streams.
+func readOrders(conn *orderConn) (g group, err error) {
 	_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
 	oob := make([]byte, unix.CmsgSpace(4*maxGroupSize))
-	_, n, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(make([]byte, 1), oob)
+	_, n, _, _, err := conn.Conn.(*net.UnixConn).ReadMsgUnix(make([]byte, 1), oob)
 	fds, _ := sys.Rights(oob[:max(n, 0)])
 	var orders []order
-	if err = cmp.Or(err, json.NewDecoder(conn).Decode(&orders)); len(orders) != len(fds) || len(fds) == 0 {
-		err = cmp.Or(err, resume.ErrFrame)
+	decoder := json.NewDecoder(conn)
+	err = cmp.Or(err, decoder.Decode(&orders))
+	conn.rest = io.MultiReader(decoder.Buffered(), conn)
+	if len(orders) == 0 || orders[0].Direct != (len(fds) == 0) || len(fds) > 0 && len(orders) != len(fds) {
+		err, orders = cmp.Or(err, resume.ErrFrame), nil
+	}
+	for _, o := range orders {
+		m := &source{order: o, daemon: conn}
+		m.interrupted = func() { m.reply(replyInterrupted) }
+		g = append(g, m)
 	}
 	for i, fd := range fds {
 		file := os.NewFile(uintptr(fd), "migration stream")
@@ -203,10 +281,7 @@ func readOrders(conn net.Conn) (g group, err error) {
 			stream, err = net.FileConn(file)
 		}
 		if _ = file.Close(); err == nil {
-			m := &source{order: orders[i], daemon: conn}
-			m.interrupted = func() { m.reply(replyInterrupted) }
-			m.setStream(stream)
-			g = append(g, m)
+			g[i].setStream(stream)
 		}
 	}
 	return g, err

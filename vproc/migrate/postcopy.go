@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"sync"
@@ -23,6 +24,7 @@ type pageService struct {
 	log    *slog.Logger
 	tasks  *sync.WaitGroup
 	notify func(note []byte)
+	direct func(ctx context.Context, n id.Node, connType byte) (net.Conn, error)
 
 	mu      sync.Mutex
 	streams map[id.Node]chan net.Conn // passes streams from dialed to dial
@@ -30,7 +32,7 @@ type pageService struct {
 
 func newPageService(eng *Engine) *pageService {
 	p := &pageService{rates: rates{to: map[id.Node]float64{}}, log: eng.log,
-		tasks: eng.c.Tasks, notify: eng.c.Notify, streams: map[id.Node]chan net.Conn{}}
+		tasks: eng.c.Tasks, notify: eng.c.Notify, direct: eng.dial, streams: map[id.Node]chan net.Conn{}}
 	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: eng.log, OutageWithin: eng.c.OutageWithin})
 	return p
 }
@@ -47,8 +49,11 @@ func (p *pageService) streamsTo(origin id.Node) chan net.Conn {
 // dialTimeout is how long to wait before requesting a stream again, in case the node daemon was killed.
 const dialTimeout = 500 * time.Millisecond
 
-// dial asks the node daemon for a page stream to origin.
+// dial opens a page stream to origin, through the node daemon if it must.
 func (p *pageService) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
+	if conn, err := p.direct(ctx, origin, protocol.ConnPageServer); !errors.Is(err, errors.ErrUnsupported) {
+		return conn, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	p.notify(protocol.Message(protocol.MsgOpenPages, wire.Append(nil, origin)...))

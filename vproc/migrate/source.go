@@ -27,8 +27,8 @@ import (
 type source struct {
 	order
 	memory
-	interrupted func()   // for inject.Seize
-	daemon      net.Conn // in rexecd, the connection on which the order arrived
+	interrupted func()     // for inject.Seize
+	daemon      *orderConn // in rexecd, the connection on which the order arrived
 	files       *steer.Departure
 	stream      protocol.TimeoutConn
 	lineage     []int32         // the ancestors, oldest first, then the process itself
@@ -50,6 +50,9 @@ func (m *source) setStream(conn net.Conn) {
 
 // hangUp waits until the target has finished with the process, so that a new migration can follow at once.
 func (m *source) hangUp() {
+	if m.stream.Conn == nil {
+		return
+	}
 	protocol.CloseWrite(m.stream.Conn)
 	_ = m.stream.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
 	_, _ = io.Copy(io.Discard, m.stream.Conn)

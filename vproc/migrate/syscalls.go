@@ -122,7 +122,7 @@ func (co *Coordinator) fork(ctx context.Context, m *source) error {
 		return err
 	}
 	if m.Fork = true; m.To == co.c.Node {
-		return co.submit(group{m})
+		return co.submit(ctx, group{m}, false)
 	}
 	return co.connectAndSubmit(ctx, group{m})
 }

@@ -25,6 +25,7 @@ type nodeLink struct {
 	arriving     map[int32]bool
 	leaseTimer   *time.Timer // fences unless the node daemon reconnects; nil before the first disconnection
 	lease        time.Duration
+	direct       bool // DaemonConfig.Direct is set
 }
 
 func newNodeLink() *nodeLink {
@@ -105,7 +106,7 @@ func (n *nodeLink) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, d
 	if n.leaseTimer != nil {
 		n.leaseTimer.Stop()
 	}
-	n.put(protocol.Message(protocol.MsgReset))
+	n.put(protocol.Message(protocol.MsgReset, protocol.Flag(n.direct)))
 	for pid := range n.placeholders {
 		n.put(protocol.PIDMessage(protocol.MsgPlaceholder, pid, true))
 	}

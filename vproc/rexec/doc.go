@@ -56,7 +56,8 @@
 //
 // Package migrate turns a running process into a remote command and leaves a surrogate behind. This package provides
 // the commands and surrogates, through the migrate.Host interface. Unlike other commands, a migrated process survives
-// the loss of its caller's node.
+// the loss of its caller's node. Images, pages and packets travel directly between the two rexecd daemons (direct.go),
+// or through the node daemons if either node runs an earlier release (server_tunnel.go).
 //
 // # Structure
 //

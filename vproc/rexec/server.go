@@ -99,6 +99,7 @@ func NewServer(c Config) (*Server, error) {
 		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
 		View: c.View, KeepsContext: c.KeepsContext, OutageWithin: s.OutageWithin, HasLeft: s.hasLeft,
 		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed,
+		Direct: func() bool { accepts, _ := s.AcceptsDirect(); return accepts },
 	})
 	return s, nil
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -41,6 +42,7 @@ type control struct {
 	path    string
 	queries chan struct{} // semaphore for queries in progress
 	wg      sync.WaitGroup
+	direct  atomic.Pointer[bool] // see Server.AcceptsDirect
 
 	mu    sync.Mutex
 	conn  net.Conn // nil: not connected
@@ -213,6 +215,7 @@ func (c *control) handleMessage(k byte, data []byte) {
 	switch {
 	case k == protocol.MsgReset:
 		places.ForgetGuests()
+		c.direct.Store(new(len(data) > 0 && data[0] == 1))
 	case k == protocol.MsgPlaceholder && len(data) == 5:
 		places.SetStandIn(pid())
 	case k == protocol.MsgPlaced && len(data) == 5:

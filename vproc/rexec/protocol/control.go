@@ -20,6 +20,7 @@ const (
 	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
 	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
 	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
+	ConnDirect      = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
 
 	ConnSocketCall = usock.ForErrand // unused; a socket call from iod
 )
@@ -32,7 +33,7 @@ const (
 	MsgServe                   // to rexecd: commands may run
 	MsgLease                   // to rexecd: how long commands may run without a node daemon (ms, 4 bytes)
 	MsgCallerGone              // to rexecd: the caller with this session token has exited
-	MsgReset                   // to node: a full list of placeholders, placed and arriving processes follows
+	MsgReset                   // to node: all PIDs follow; whether rexecd has direct streams (1 byte, optional)
 	MsgPlaceholder             // to node: a PID (4 bytes), and whether it is a placeholder (1 byte)
 	MsgPlaced                  // to node: a PID (4 bytes), and whether it runs here for a surrogate (1 byte)
 	MsgRestartSpawn            // to node: the spawn daemon is hung

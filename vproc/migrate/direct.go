@@ -1,0 +1,54 @@
+package migrate
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+
+	"ssi/internal/id"
+	"ssi/vproc/rexec/protocol"
+)
+
+// dial opens a direct stream; see EngineConfig.Dial.
+func (eng *Engine) dial(ctx context.Context, n id.Node, connType byte) (net.Conn, error) {
+	if eng.c.Dial == nil {
+		return nil, errors.ErrUnsupported
+	}
+	return eng.c.Dial(ctx, n, connType)
+}
+
+// connectDirect gives each process a direct stream to its target, which closes when ctx ends. It reports whether it
+// could.
+func (g group) connectDirect(ctx context.Context, eng *Engine) bool {
+	for _, m := range g {
+		conn, err := eng.dial(ctx, m.To, protocol.ConnMigration)
+		if err != nil {
+			return false
+		}
+		context.AfterFunc(ctx, func() { _ = conn.Close() })
+		m.setStream(conn)
+	}
+	return true
+}
+
+// openTunnel starts to open a packet tunnel to the owner of a socket, unless there is one. It does not block.
+func (eng *Engine) openTunnel(owner id.Node) {
+	eng.tunnelsMu.Lock()
+	defer eng.tunnelsMu.Unlock()
+	if eng.tunnels[owner] || eng.ctx.Err() != nil {
+		return
+	}
+	eng.tunnels[owner] = true
+	eng.dialers.Go(func() {
+		switch conn, err := eng.dial(eng.ctx, owner, protocol.ConnGuestTunnel); {
+		case err == nil:
+			eng.steering.ServeOwner(owner, conn)
+		case errors.Is(err, errors.ErrUnsupported):
+			eng.c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
+		} // after other errors, package steer asks again
+		eng.tunnelsMu.Lock()
+		defer eng.tunnelsMu.Unlock()
+		delete(eng.tunnels, owner)
+	})
+}
