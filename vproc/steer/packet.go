@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"math/bits"
 	"net/netip"
-	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -41,16 +40,20 @@ func parse(b []byte) (p packet, ok bool) {
 
 // wrap makes a packet of a segment or a datagram. The kernel completes a header of IPv4: raw(7).
 func wrap(protocol uint8, from, to netip.Addr, inner []byte) packet {
+	b := append(appendHeader(nil, protocol, from, to, len(inner)), inner...)
+	return packet{all: b, inner: b[len(b)-len(inner):], protocol: protocol, from: from, to: to}
+}
+
+// appendHeader appends the IP header for a payload of size bytes.
+func appendHeader(b []byte, protocol uint8, from, to netip.Addr, size int) []byte {
 	const hops = 64
-	var b []byte
 	if from.Is4() {
-		b = binary.BigEndian.AppendUint16([]byte{0x45, 0}, uint16(20+len(inner)))
+		b = binary.BigEndian.AppendUint16(append(b, 0x45, 0), uint16(20+size))
 		b = append(b, 0, 0, 0, 0, hops, protocol, 0, 0)
 	} else {
-		b = append(binary.BigEndian.AppendUint16([]byte{0x60, 0, 0, 0}, uint16(len(inner))), protocol, hops)
+		b = append(binary.BigEndian.AppendUint16(append(b, 0x60, 0, 0, 0), uint16(size)), protocol, hops)
 	}
-	b = append(append(append(b, from.AsSlice()...), to.AsSlice()...), inner...)
-	return packet{all: b, inner: b[len(b)-len(inner):], protocol: protocol, from: from, to: to}
+	return append(append(b, from.AsSlice()...), to.AsSlice()...)
 }
 
 // datagram makes a packet of UDP.
@@ -141,34 +144,54 @@ func (p packet) finish() {
 	}
 }
 
-// segments is those that it stands for, each valid until the next: what a device does for TSO. They overwrite it.
-func (p packet) segments(yield func(packet) bool) {
-	outer := len(p.all) - len(p.inner)
-	if p.cut == 0 || p.protocol != unix.IPPROTO_TCP || int(p.inner[12]>>4)*4 > len(p.inner) || p.inner[12]>>4 < 5 {
-		yield(p)
+// headerSize returns the size of a TCP packet's IP and TCP headers.
+func (p packet) headerSize() int { return len(p.all) - len(p.inner) + int(p.inner[12]>>4)*4 }
+
+// segmentCount returns the number of segments that a packet stands for, or 0 if it is complete or malformed.
+func (p packet) segmentCount() int {
+	if p.cut == 0 || p.protocol != unix.IPPROTO_TCP || p.inner[12]>>4 < 5 || p.headerSize() > len(p.all) {
+		return 0
+	}
+	return (len(p.all) - p.headerSize() + int(p.cut) - 1) / int(p.cut)
+}
+
+// completeHeader sets the length in the IP header, and the checksum of IPv4.
+func (p packet) completeHeader() {
+	if !p.to.Is4() {
+		binary.BigEndian.PutUint16(p.all[4:], uint16(len(p.inner)))
 		return
 	}
-	head := outer + int(p.inner[12]>>4)*4
-	data, s := p.all[head:], p
-	header := slices.Clone(p.all[:head])
-	for at := 0; at < len(data); at += int(p.cut) {
-		end := min(at+int(p.cut), len(data))
-		s.all = p.all[at : head+end]
-		copy(s.all, header)
-		if s.inner = s.all[outer:]; !p.to.Is4() { // the kernel sees to the length of IPv4
-			binary.BigEndian.PutUint16(s.all[4:], uint16(len(s.inner)))
-		}
-		binary.BigEndian.PutUint32(s.inner[4:], binary.BigEndian.Uint32(header[outer+4:])+uint32(at))
-		if at > 0 {
-			s.inner[13] &^= flagReduced
-		}
-		if end < len(data) {
-			s.inner[13] &^= flagFin | flagPush
-		}
-		if s.setChecksum(); !yield(s) {
-			return
-		}
+	binary.BigEndian.PutUint16(p.all[2:], uint16(len(p.all)))
+	clear(p.all[10:12])
+	binary.BigEndian.PutUint16(p.all[10:], ^sum(p.all[:len(p.all)-len(p.inner)], 0))
+}
+
+// split calls take with the first of several segments, and then overwrites it with the headers of the rest.
+func (p packet) split(take func(first packet)) (rest packet) {
+	head, cut, flags := p.headerSize(), int(p.cut), p.flags()
+	first, rest := p, p
+	first.all, first.inner = p.all[:head+cut], p.inner[:len(p.inner)-len(p.all)+head+cut]
+	first.inner[13] &^= flagFin | flagPush
+	first.completeHeader()
+	first.setChecksum()
+	take(first)
+	rest.all, rest.inner = p.all[cut:], p.inner[cut:]
+	copy(rest.all, p.all[:head])
+	rest.inner[13] = flags &^ flagReduced
+	binary.BigEndian.PutUint32(rest.inner[4:], binary.BigEndian.Uint32(rest.inner[4:])+uint32(cut))
+	return rest
+}
+
+// segments calls take with each segment that a packet stands for, as a device does for TSO. It overwrites the packet.
+func (p packet) segments(take func(packet)) {
+	for p.segmentCount() > 1 {
+		p = p.split(take)
 	}
+	if p.segmentCount() == 1 {
+		p.completeHeader()
+		p.setChecksum()
+	}
+	take(p)
 }
 
 // sum adds words in ones' complement: RFC 1071.

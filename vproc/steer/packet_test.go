@@ -60,14 +60,14 @@ func TestSegments(t *testing.T) {
 	p := wrap(f.Protocol, f.Remote.addr(), f.Local.addr(), append(signal(f, flagAck|flagFin, 1<<32-300).inner, data...))
 	p.cut = 299
 	var got []byte
-	for s := range p.segments {
+	p.segments(func(s packet) {
 		first := binary.BigEndian.Uint32(s.inner[4:]) + 300
 		if got = append(got, s.inner[20:]...); int(first)+len(s.inner[20:]) != len(got) || len(s.inner) > 20+299 ||
 			s.flags()&flagFin != 0 != (len(got) == len(data)) || sum(s.inner, uint64(s.pseudo())) != 0xffff ||
 			int(binary.BigEndian.Uint16(s.all[4:])) != len(s.inner) {
 			t.Errorf("after %d bytes: %x", len(got), s.all[:60])
 		}
-	}
+	})
 	if !bytes.Equal(got, data) {
 		t.Errorf("%q", got)
 	}
@@ -112,12 +112,10 @@ func FuzzFrames(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if p, ok := parse(b); ok {
 			p.cut = uint16(b[1])
-			for s := range p.segments {
-				s.finish()
-			}
 			if f := p.receiver(); f.Local != p.sender().Remote || f.Local.addr() != p.to || len(f.bound()) < 2 {
 				t.Errorf("%x is for %v", b, f)
 			}
+			p.segments(packet.finish)
 		}
 		if flows := decodeFlows(b); len(flows) != 0 && binary.Size(flows) != len(b) {
 			t.Errorf("%d flows in %d bytes", len(flows), len(b))
