@@ -44,6 +44,7 @@ type guest struct {
 	users    map[flow]uint32 // the users of the sockets in the last report
 	claimed  map[flow]bool   // since the last report but one: the table of the kernel may skip a socket
 	arrived  []entry         // since that table was read
+	listing  bool            // that table is being read
 	lost     map[flow]bool   // connections that are being reset
 	orphaned bool            // the owner has left the cluster
 	crashed  bool            // the guest exists only to deliver frameLost
@@ -125,15 +126,15 @@ func (s *Steering) keep(g *guest) {
 // report tells the owner all, and reports whether there is a use for more reports.
 func (s *Steering) report(g *guest) bool {
 	s.mu.Lock()
-	g.arrived = nil
+	g.arrived, g.listing = nil, true
 	s.mu.Unlock()
 	all, err := g.sockets(unix.IPPROTO_TCP, unix.IPPROTO_UDP)
-	if err != nil {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g.listing = false; err != nil {
 		s.c.Log.Debug("cannot list migrated sockets", "op", "steer", "peer", g.owner, "err", err)
 		return true
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	here := map[flow]bool{}
 	g.users = make(map[flow]uint32, len(all))
 	for _, e := range all {

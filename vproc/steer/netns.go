@@ -38,7 +38,7 @@ type netns struct {
 func (n *netns) run(existing *os.File, made chan<- error) {
 	_ = sys.OnThread(func() error {
 		n.emitter = emitter{-1, -1}
-		steps := []func() error{func() error { return unix.Unshare(unix.CLONE_NEWNET) }, n.open, setRoutes, setRules}
+		steps := []func() error{unshareNetwork, n.open, setRoutes, setRules}
 		if existing != nil {
 			steps = []func() error{func() error { return unix.Setns(int(existing.Fd()), unix.CLONE_NEWNET) }, n.open}
 		}
@@ -58,6 +58,33 @@ func (n *netns) run(existing *os.File, made chan<- error) {
 		n.close()
 		return n.tap.Close()
 	})
+}
+
+// unshareNetwork moves the calling thread to a new network namespace that has its own socket hash tables. Each report
+// lists the sockets, which otherwise walks the tables of the whole machine.
+//
+// The sizes are settings of the creator's namespace (tcp_child_ehash_entries in ip-sysctl.rst), so a temporary
+// namespace is the creator. If they cannot be written, that one is used.
+func unshareNetwork() error {
+	const settings = "/proc/sys/net/ipv4/"
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	if os.WriteFile(settings+"tcp_child_ehash_entries", []byte("8192"), 0) != nil {
+		return nil
+	}
+	_ = os.WriteFile(settings+"udp_child_hash_entries", []byte("1024"), 0)
+	limits := map[string][]byte{} // their defaults depend on the size of the table
+	for _, name := range []string{"tcp_max_syn_backlog", "tcp_max_tw_buckets"} {
+		limits[name], _ = os.ReadFile(settings + name)
+	}
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	for name, value := range limits {
+		_ = os.WriteFile(settings+name, value, 0)
+	}
+	return nil
 }
 
 // do calls f in it; nil is that of this process.
