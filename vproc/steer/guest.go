@@ -244,7 +244,7 @@ func (g *guest) deliver(p packet) {
 		if old := g.marks[p.receiver()]; old != nil && !old.left.IsZero() { // a new connection has its names
 			delete(g.marks, p.receiver())
 		}
-		g.send(p)
+		g.inject(p)
 	case !m.left.IsZero():
 		g.tunnel.sendPacket(g.userOf(p.receiver()), frameReturn, p.all)
 	default:

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"math/bits"
 	"net"
 	"os"
@@ -29,6 +30,7 @@ const fromTunnel = 1
 type netns struct {
 	emitter
 	tap    *os.File // has what its sockets send
+	paged  bool     // tap can deliver packets, too
 	cookie uint64
 	calls  chan func()     // for a thread that is in it
 	ctx    context.Context // ends that
@@ -114,6 +116,10 @@ func (n *netns) open() (err error) {
 	}
 	n.tap = os.NewFile(uintptr(fd), "tap")
 	const markAt = 1<<32 - 0x1000 + 20 // SKF_AD_OFF + SKF_AD_MARK
+	// What tap sends has no route yet, and all source addresses are local.
+	n.paged = cmp.Or(os.WriteFile("/proc/sys/net/ipv4/conf/lo/accept_local", []byte("1"), 0),
+		os.WriteFile("/proc/sys/net/ipv4/conf/lo/route_localnet", []byte("1"), 0),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, fromTunnel)) == nil
 	n.cookie, err = usock.Namespace(fd)
 	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1),
@@ -123,9 +129,23 @@ func (n *netns) open() (err error) {
 			unix.SockFilter{Code: unix.BPF_RET}, unix.SockFilter{Code: unix.BPF_RET, K: ^uint32(0)}))
 }
 
+// inject gives a packet to the namespace's sockets. A raw socket would put a large one into contiguous memory of up to
+// twice its size, all of which counts against the receiver's buffer.
+func (n *netns) inject(p packet) {
+	const large, loopback = 8 << 10, 1
+	if n.paged && p.protocol == unix.IPPROTO_TCP && len(p.all) >= large && len(p.all) <= math.MaxUint16 {
+		var header [ethernetSize]byte
+		binary.BigEndian.PutUint16(header[ethernetSize-2:], p.etherType())
+		if sys.Control(n.tap, func(fd int) error { return sendFrame(fd, loopback, header[:], p) }) == nil {
+			return
+		}
+	}
+	n.send(p)
+}
+
 // readTap reads a packet after struct virtio_net_hdr and a header of Ethernet.
 func readTap(fd int, buffer []byte) (packet, error) {
-	const cutAt, headers = 4, 10 + 14
+	const cutAt, headers = 4, vnetSize + ethernetSize
 	n, err := unix.Read(fd, buffer)
 	if err != nil {
 		return packet{}, err

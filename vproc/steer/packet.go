@@ -144,6 +144,13 @@ func (p packet) finish() {
 	}
 }
 
+func (p packet) etherType() uint16 {
+	if p.to.Is4() {
+		return unix.ETH_P_IP
+	}
+	return unix.ETH_P_IPV6
+}
+
 // headerSize returns the size of a TCP packet's IP and TCP headers.
 func (p packet) headerSize() int { return len(p.all) - len(p.inner) + int(p.inner[12]>>4)*4 }
 
