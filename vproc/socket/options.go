@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -35,7 +36,12 @@ const valueSize = 16
 // Options is those that a socket of any family has.
 func Options(fd int) (all []*Option) {
 	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	family, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 	for _, l := range optionNames {
+		if l.level == unix.SOL_IPV6 && family != unix.AF_INET6 || l.level == unix.SOL_TCP && kind != unix.SOCK_STREAM ||
+			l.level != unix.SOL_SOCKET && family == unix.AF_UNIX {
+			continue
+		}
 		for _, name := range l.names {
 			if kind == unix.SOCK_STREAM && l.level == unix.SOL_IP && name == unix.IP_MULTICAST_TTL {
 				continue // it tells one, and takes none
@@ -47,6 +53,33 @@ func Options(fd int) (all []*Option) {
 		}
 	}
 	return all
+}
+
+// OmitDefaults removes the options of a connection that Make and Start need not look at. defaults is the Options of a
+// new socket from Open, in the network namespace where the connection will be made.
+func (s *State) OmitDefaults(defaults []*Option) {
+	if s.Connection == nil { // Start may be given an older socket
+		return
+	}
+	s.Options = slices.DeleteFunc(s.Options, func(o *Option) bool {
+		return !o.volatile() && slices.ContainsFunc(defaults, func(d *Option) bool {
+			return d.Level == o.Level && d.Name == o.Name && bytes.Equal(d.Value, o.Value)
+		})
+	})
+}
+
+// volatile reports whether the option can change during Make or Start, or when another option is set.
+func (o *Option) volatile() bool {
+	switch name := int(o.Name); o.Level {
+	case unix.SOL_SOCKET:
+		return slices.Contains([]int{unix.SO_REUSEADDR, unix.SO_PRIORITY, unix.SO_SNDBUF, unix.SO_RCVBUF,
+			unix.SO_BUF_LOCK}, name)
+	case unix.SOL_TCP:
+		return name == unix.TCP_NOTSENT_LOWAT || name == unix.TCP_CONGESTION
+	case unix.SOL_IPV6:
+		return name == unix.IPV6_V6ONLY || name == unix.IPV6_UNICAST_HOPS
+	}
+	return o.is(unix.SOL_IP, unix.IP_FREEBIND)
 }
 
 // SetOptions sets those that a socket does not have yet.

@@ -70,6 +70,7 @@ func (d *Departure) PID() int { return os.Getpid() }
 // and it gets the time to accept the others. What is wrong with them Take is going to say.
 func (d *Departure) Quiet(ctx context.Context, fds []int) {
 	var substitutes []int
+	var ports []uint16
 	for _, fd := range fds {
 		own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
 		if err != nil {
@@ -80,9 +81,12 @@ func (d *Departure) Quiet(ctx context.Context, fds []int) {
 			continue
 		} else if usock.Listens(own) {
 			_, _ = d.hold(own)
+		} else if port := d.s.ownPort(own); port != 0 {
+			ports = append(ports, port)
 		}
 		_ = unix.Close(own)
 	}
+	d.s.expectPorts(ports)
 	defer usock.CloseAll(substitutes)
 	waits := func(fd int) bool { return sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 }
 	ctx, cancel := context.WithTimeout(ctx, quietTime)
