@@ -1,8 +1,10 @@
 package steer
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"slices"
@@ -11,56 +13,105 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
-const (
-	// inspectTime is how often connection tracking and iptables-legacy are looked for; neither announces its start.
-	// A rule that drops, changes or redirects packets applies at once, because it applies to the pilots.
-	inspectTime = 100 * time.Millisecond
-	// linkTime is how long the kind of a device is remembered. It changes only if the device's index is reused.
-	linkTime = 10 * time.Second
-)
+// inspectTime is how often connection tracking and iptables-legacy are looked for; neither announces its start.
+const inspectTime = 100 * time.Millisecond
+
+// The subjects whose changes the kernel announces.
+const routing, ruleSet, policies = 0, 1, 2
 
 // bypass decides whether packets may skip the IP layer's output path, given that their pilot has passed it unchanged.
 // They may not if anything there needs to see every packet. It is not safe for concurrent use.
 type bypass struct {
-	netfilter, xfrm int // netlink sockets; -1 if the kernel lacks that protocol
-	failed          bool
+	watches [3]unix.PollFd // netlink sockets by subject; -1 if the kernel lacks the protocol
+	stale   [3]bool        // the subject has changed since it was inspected
 
-	generation uint32 // of the nf_tables rule set for which hasRules is known; 0: none
-	hasRules   bool
-
-	inspected time.Time
-	tracks    bool // the result of tracksOrFilters
-
-	listed  time.Time
-	headers map[int]int // the results of linkHeaderSize
+	headers               map[int]int // the results of linkHeaderSize
+	hasRules, hasPolicies bool
+	tracks                bool // the result of tracksOrFilters
+	inspected             time.Time
 }
 
-func newBypass() *bypass {
+func newBypass() (*bypass, error) {
 	b := &bypass{headers: map[int]int{}}
-	open := func(protocol int) int {
-		fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, protocol)
-		b.failed = b.failed || err != nil && !errors.Is(err, unix.EPROTONOSUPPORT)
-		return fd
+	const xfrmPolicy = 4 // XFRMNLGRP_POLICY
+	var errs [3]error
+	errs[routing] = b.watch(routing, unix.NETLINK_ROUTE, unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_NEXTHOP,
+		unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV4_NETCONF,
+		unix.RTNLGRP_IPV6_IFADDR, unix.RTNLGRP_IPV6_ROUTE, unix.RTNLGRP_IPV6_RULE, unix.RTNLGRP_IPV6_NETCONF)
+	errs[ruleSet] = b.watch(ruleSet, unix.NETLINK_NETFILTER, unix.NFNLGRP_NFTABLES)
+	errs[policies] = b.watch(policies, unix.NETLINK_XFRM, xfrmPolicy)
+	if err := errors.Join(errs[:]...); err != nil {
+		b.close()
+		return nil, fmt.Errorf("watch the network configuration: %w", err)
 	}
-	b.netfilter, b.xfrm = open(unix.NETLINK_NETFILTER), open(unix.NETLINK_XFRM)
-	return b
+	return b, nil
 }
 
-func (b *bypass) close() { _, _ = unix.Close(b.netfilter), unix.Close(b.xfrm) }
+// watch subscribes to the announcements of a subject. Their content is not needed, so the buffer is minimal.
+func (b *bypass) watch(subject, protocol int, groups ...uint32) error {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, protocol)
+	b.watches[subject], b.stale[subject] = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, err == nil
+	if errors.Is(err, unix.EPROTONOSUPPORT) {
+		return nil
+	}
+	name := &unix.SockaddrNetlink{Family: unix.AF_NETLINK}
+	for _, group := range groups {
+		name.Groups |= 1 << (group - 1)
+	}
+	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0), unix.Bind(fd, name))
+}
 
-// allowed reports whether a packet may go straight to a device, with a link-layer header of the given size.
+// close may be called on nil.
+func (b *bypass) close() {
+	for i := 0; b != nil && i < len(b.watches); i++ {
+		_ = unix.Close(int(b.watches[i].Fd))
+	}
+}
+
+// changed reports whether the kernel has announced a change since the last call. It does so before the call that made
+// the change returns.
+func (b *bypass) changed() bool {
+	if n, err := unix.Poll(b.watches[:], 0); n == 0 || err != nil {
+		return err != nil
+	}
+	for subject, w := range b.watches {
+		for err := error(nil); w.Revents != 0 && (err == nil || errors.Is(err, unix.ENOBUFS)); {
+			_, err = unix.Read(int(w.Fd), make([]byte, 1))
+			b.stale[subject] = true
+		}
+	}
+	return true
+}
+
+// allowed reports whether packets may go straight to a device, with a link-layer header of the given size.
 func (b *bypass) allowed(link, headerSize int, now time.Time) bool {
-	if now.Sub(b.listed) > linkTime {
+	if b.stale[routing] {
 		clear(b.headers)
-		b.listed = now
+		b.stale[routing] = false
 	}
 	if _, known := b.headers[link]; !known {
 		b.headers[link] = linkHeaderSize(link)
 	}
-	return !b.failed && b.headers[link] == headerSize && !b.filtered(now) && !b.hasPolicies()
+	if b.headers[link] != headerSize {
+		return false
+	}
+	if b.stale[ruleSet] && !b.tracks || now.Sub(b.inspected) > inspectTime {
+		b.tracks, b.inspected = tracksOrFilters(), now
+	}
+	if b.tracks { // a large rule set is slow to list, and nearly always tracks connections
+		return false
+	}
+	if b.stale[ruleSet] {
+		b.hasRules, b.stale[ruleSet] = hasOutputRules(), false
+	}
+	if b.stale[policies] {
+		b.hasPolicies, b.stale[policies] = hasOutputPolicies(), false
+	}
+	return !b.hasRules && !b.hasPolicies
 }
 
 // linkHeaderSize returns the size of a device's link-layer header, or -1 unless the device is known to need nothing
@@ -80,31 +131,6 @@ func linkHeaderSize(index int) int {
 	return -1
 }
 
-// filtered reports whether netfilter may act on outgoing packets.
-func (b *bypass) filtered(now time.Time) bool {
-	const idAt = 8 // after struct nfgenmsg and the header of NFTA_GEN_ID
-	var generation uint32
-	reply, err := askKernel(b.netfilter, unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETGEN, idAt+4)
-	if err == nil {
-		generation = binary.BigEndian.Uint32(reply[idAt:])
-	} else if b.netfilter >= 0 && !errors.Is(err, unix.EINVAL) {
-		return true
-	} else { // the kernel has no nf_tables; each request would make it look for the module
-		_, b.netfilter, b.generation, b.hasRules = unix.Close(b.netfilter), -1, 0, false
-	}
-	changed := generation != b.generation
-	if changed && !b.tracks || now.Sub(b.inspected) > inspectTime {
-		b.tracks, b.inspected = tracksOrFilters(), now
-	}
-	if changed && !b.tracks { // a large rule set is slow to list, and nearly always tracks connections
-		if b.hasRules, err = hasOutputRules(); err != nil {
-			return true
-		}
-		b.generation = generation
-	}
-	return b.tracks || b.hasRules
-}
-
 // tracksOrFilters reports whether connections are tracked, or iptables-legacy has a table. The tracker rejects
 // acknowledgements of data that it has not seen, even if only incoming packets are filtered.
 func tracksOrFilters() bool {
@@ -116,56 +142,32 @@ func tracksOrFilters() bool {
 	})
 }
 
-// hasOutputRules reports whether a chain of nf_tables has rules for outgoing IP packets. A chain without rules treats
-// all packets like their pilots.
-func hasOutputRules() (bool, error) {
+// hasOutputRules reports whether a chain of nf_tables may have rules for outgoing IP packets. A chain without rules
+// treats all packets like their pilots.
+func hasOutputRules() bool {
 	var c nftables.Conn
 	chains, err := c.ListChains()
-	for _, chain := range chains {
-		if chain.Hooknum == nil || !slices.Contains([]nftables.TableFamily{nftables.TableFamilyINet,
-			nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}, chain.Table.Family) ||
+	if err != nil {
+		return !errors.Is(err, unix.EINVAL) // which means that the kernel has no nf_tables
+	}
+	families := []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
+	return slices.ContainsFunc(chains, func(chain *nftables.Chain) bool {
+		if chain.Hooknum == nil || !slices.Contains(families, chain.Table.Family) ||
 			*chain.Hooknum != unix.NF_INET_LOCAL_OUT && *chain.Hooknum != unix.NF_INET_POST_ROUTING {
-			continue
+			return false
 		}
-		if rules, err := c.GetRules(chain.Table, chain); err != nil || len(rules) > 0 {
-			return true, nil //nolint:nilerr // it has a rule that the library cannot decode
-		}
-	}
-	return false, err
+		rules, err := c.GetRules(chain.Table, chain)
+		return err != nil || len(rules) > 0
+	})
 }
 
-// hasPolicies reports whether IPsec has a policy for outgoing packets. A pilot does not show that if the device does
-// the encryption.
-func (b *bypass) hasPolicies() bool {
-	const getInfo = 0x25 // XFRM_MSG_GETSPDINFO
-	const countAt = 12   // outcnt of struct xfrmu_spdinfo, after the flags and the header of XFRMA_SPD_INFO
-	if b.xfrm < 0 {
-		return false
-	}
-	reply, err := askKernel(b.xfrm, getInfo, countAt+4)
-	return err != nil || binary.NativeEndian.Uint32(reply[countAt:]) != 0
-}
-
-// askKernel sends a netlink request whose payload is four zero bytes, and returns the first size bytes of the reply's
-// payload. It runs for each large packet, where the netlink libraries would allocate several pages.
-func askKernel(fd int, request uint16, size int) ([]byte, error) {
-	const typeAt, flagsAt = 4, 6
-	message := make([]byte, unix.NLMSG_HDRLEN+size)
-	binary.NativeEndian.PutUint32(message, unix.NLMSG_HDRLEN+4)
-	binary.NativeEndian.PutUint16(message[typeAt:], request)
-	binary.NativeEndian.PutUint16(message[flagsAt:], unix.NLM_F_REQUEST)
-	if _, err := unix.Write(fd, message[:unix.NLMSG_HDRLEN+4]); err != nil {
-		return nil, err
-	}
-	n, err := unix.Read(fd, message) // the kernel has answered during the write
-	switch payload := message[unix.NLMSG_HDRLEN:]; {
-	case err != nil:
-		return nil, err
-	case n < len(message):
-		return nil, unix.EPROTO
-	case binary.NativeEndian.Uint16(message[typeAt:]) == unix.NLMSG_ERROR:
-		return nil, unix.Errno(-int32(binary.NativeEndian.Uint32(payload)))
-	default:
-		return payload, nil
-	}
+// hasOutputPolicies reports whether IPsec may have a policy for outgoing packets. A pilot does not show that if the
+// device does the encryption.
+func hasOutputPolicies() bool {
+	const countAt = 12 // outcnt of struct xfrmu_spdinfo, after the flags and the header of XFRMA_SPD_INFO
+	request := nl.NewNetlinkRequest(int(nl.XFRM_MSG_GETSPDINFO), 0)
+	request.AddRawData(make([]byte, 4))
+	replies, err := request.Execute(unix.NETLINK_XFRM, 0)
+	return err != nil || len(replies) != 1 || len(replies[0]) < countAt+4 ||
+		binary.NativeEndian.Uint32(replies[0][countAt:]) != 0
 }

@@ -267,6 +267,7 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 	t := g.tunnel
 	t.conn, g.orphaned = conn, false
 	s.mu.Unlock()
+	t.send(framePartial)
 	g.hurry()
 	t.run(g.ctx, func(kind byte, data []byte) {
 		s.mu.Lock()

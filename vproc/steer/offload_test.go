@@ -130,7 +130,7 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 		"rules": {{"ip route add A.9 via B.9 table 7; ip -V46 rule add to A.9 ipproto udp table 7", whole},
 			{"ip -V46 rule add to A.9 table 7", "vb b9 A.1 x2"}},
 		"bridge": {{"ip link add x type bridge; ip link set vb master x;" + through, "vb c9 A.1 x2, x c9 A.1 x2"},
-			{"", "vb c9 A.1 x2, x c9 A.1 x2"}},
+			{"ip link set x alias changed", "vb c9 A.1 x2, x c9 A.1 x2"}},
 		"macvlan": {{"ip link add x link vb type macvlan;" + through, "vb c9 A.1 x2, x c9 A.1 x2"}},
 		"vxlan":   {{"ip link add x type vxlan id 1 dstport 4789 remote B.9;" + through, "x c9 A.1 x10"}},
 		"local":   {{"ip addr add A.9 dev lo; ip route replace local A.9 dev lo table local", "lo 0 A.1 x10"}},
@@ -160,6 +160,20 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 		return errors.Join(w.check(setup, whole), w.check("ip route add A.9 dev va mtu 1400", ""),
 			w.check("ip route del A.9", whole), w.check("ip link set va mtu 1400", ""))
 	})
+	forFamilies(t, "pilots", func(w *offloadTest) error {
+		if err := w.check(setup, whole); err != nil {
+			return err
+		}
+		for tries := 0; w.check("", "va a9 A.1 x1") != nil; tries++ { // new devices announce changes for a while
+			if tries == 100 {
+				return errors.New("each packet has a pilot")
+			}
+		}
+		w.now = w.now.Add(2 * pathTime)
+		err := w.check("", whole)
+		w.data, w.cut = bytes.Repeat(w.data, 2)[:testSegments*1500], 1500 // larger segments need a new pilot, which does not fit
+		return errors.Join(err, w.check("", ""))
+	})
 	forFamilies(t, "tun", func(w *offloadTest) error { // like WireGuard, it has no link-layer header
 		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -172,7 +186,7 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 		return errors.Join(w.check(setup, whole), unix.IoctlIfreq(fd, unix.TUNSETIFF, request),
 			w.check(route, "x 0 A.1 x10"), // the kernel makes the segments
 			unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4|unix.TUN_F_TSO6),
-			w.check("", "x 0 A.1 x2"))
+			w.check("ip link set x alias changed", "x 0 A.1 x2"))
 	})
 	forFamilies(t, "iptables-legacy", func(w *offloadTest) error {
 		const getInfo, infoSize = 64, 84 // IPT_SO_GET_INFO, which creates the table, and its struct ipt_getinfo
@@ -184,7 +198,7 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 			return err
 		}
 		_, err := sys.Getsockopt(fd, level, getInfo, append([]byte("filter"), make([]byte, infoSize)...)[:infoSize])
-		w.c.offloader.bypass.inspected = time.Now().Add(-inspectTime)
+		w.now = w.now.Add(2 * inspectTime)
 		return errors.Join(err, w.check("", cut))
 	})
 }
@@ -196,6 +210,7 @@ type offloadTest struct {
 	from, to netip.Addr
 	data     []byte
 	cut      uint16
+	now      time.Time
 }
 
 // forFamilies runs f as a subtest for IPv4 and for IPv6, each in a new network namespace.
@@ -206,7 +221,7 @@ func forFamilies(t *testing.T, name string, f func(*offloadTest) error) {
 	} {
 		t.Run(name+family, func(t *testing.T) {
 			t.Parallel()
-			w := &offloadTest{names: names, from: netip.MustParseAddr(names.Replace("A.1")), cut: testCut,
+			w := &offloadTest{names: names, from: netip.MustParseAddr(names.Replace("A.1")), cut: testCut, now: time.Now(),
 				to: netip.MustParseAddr(names.Replace("A.9")), data: bytes.Repeat([]byte("0123456"), 2000)[:testSegments*testCut-1]}
 			inNewNetwork(t, func() (err error) {
 				if w.c, err = newCapture(); err != nil {
@@ -232,7 +247,7 @@ func (w *offloadTest) check(script, want string) error {
 	for _, name := range []string{"va", "vb", "x"} {
 		_, _ = netlink.LinkByName(name) // this waits until the kernel has acted on a change of carrier
 	}
-	if err := errors.Join(err, w.c.transmit(p)); err != nil {
+	if err := errors.Join(err, w.c.transmit(p, w.now)); err != nil {
 		return err
 	}
 	got, err := w.tap.frames(w.data)

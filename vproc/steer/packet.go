@@ -136,10 +136,13 @@ func (p packet) setChecksum() {
 	binary.BigEndian.PutUint16(p.checksum(), s)
 }
 
-// finish computes the checksum where the kernel has left that to a device, or has had it checked by one
-// (CHECKSUM_PARTIAL). Any other stays, right or wrong.
+// partial reports whether the kernel has left the checksum to a device, or has had it checked by one
+// (CHECKSUM_PARTIAL).
+func (p packet) partial() bool { return binary.BigEndian.Uint16(p.checksum()) == p.pseudo() }
+
+// finish computes a partial checksum. Any other stays, right or wrong.
 func (p packet) finish() {
-	if binary.BigEndian.Uint16(p.checksum()) == p.pseudo() {
+	if p.partial() {
 		p.setChecksum()
 	}
 }

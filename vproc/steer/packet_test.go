@@ -142,6 +142,32 @@ func TestAcknowledgementsAreThinned(t *testing.T) {
 	if !bytes.Equal(got.queue, want) {
 		t.Errorf("%x\nwant %x", got.queue, want)
 	}
+	got, want = newTunnel(), nil
+	got.sendPacket(0, frameSent, []byte{0, 0}, ack(one, flagAck, 1<<32-1))
+	for _, p := range kept {
+		got.sendPacket(0, frameSent, []byte{0, 0}, p)
+		want = append(append(want, frameSent, 0, 0, byte(2+len(p)), 0, 0), p...)
+	}
+	if !bytes.Equal(got.queue, want) {
+		t.Errorf("from a guest: %x\nwant %x", got.queue, want)
+	}
+}
+
+// Only a host that has offered to compute checksums gets packets without them.
+func TestPartialChecksums(t *testing.T) {
+	s, f := New(Config{}), flow{unix.IPPROTO_TCP, at("10.0.0.1:1"), at("10.0.0.9:9")}
+	s.routes[f], s.tunnels[2] = &route{node: 2}, newTunnel()
+	for _, offered := range []bool{false, true} {
+		if offered {
+			s.takeFromGuests(2, s.tunnels[2], framePartial, nil)
+		}
+		p := signal(f, flagFin, 0)
+		binary.BigEndian.PutUint16(p.checksum(), p.pseudo())
+		s.forward(p)
+		if sent, _ := parse(s.tunnels[2].queue[s.tunnels[2].last+resume.HeadSize:]); sent.partial() != offered {
+			t.Errorf("offered %v: %x", offered, sent.all)
+		}
+	}
 }
 
 // What a guest sends before it has a tunnel goes through that, however late it comes.

@@ -25,6 +25,7 @@ const (
 	frameBegin              // to the owner: claims follow of all that live here
 	frameEnd                // to the owner: that were all
 	frameLost               // to the owner: all guests claimed so far were lost in a crash
+	framePartial            // to the owner: framePacket may have a partial checksum; older owners ignore this
 )
 
 const (
@@ -40,6 +41,8 @@ const (
 type tunnel struct {
 	conn net.Conn      // nil: not yet
 	more chan struct{} // of capacity 1: there is something in the queue
+
+	partial bool // framePartial has come; guarded by Steering.mu
 
 	mu    sync.Mutex
 	queue []byte
@@ -73,8 +76,12 @@ func (t *tunnel) sendPacket(uid uint32, kind byte, parts ...[]byte) {
 
 func (t *tunnel) appendFrame(kind byte, parts [][]byte) {
 	at := len(t.queue)
-	if kind == framePacket && at > 0 && t.queue[t.last] == framePacket &&
-		supersedes(parts[0], t.queue[t.last+resume.HeadSize:]) {
+	skip := 0 // the bytes before the packet
+	if kind == frameSent {
+		skip = 2
+	}
+	if (kind == framePacket || kind == frameSent) && at > 0 && t.queue[t.last] == kind &&
+		supersedes(parts[len(parts)-1], t.queue[t.last+resume.HeadSize+skip:]) {
 		at, t.queue = t.last, t.queue[:t.last]
 	}
 	t.last = at
