@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -26,6 +27,7 @@ const routing, ruleSet, policies = 0, 1, 2
 // bypass decides whether packets may skip the IP layer's output path, given that their pilot has passed it unchanged.
 // They may not if anything there needs to see every packet. It is not safe for concurrent use.
 type bypass struct {
+	frames  int            // the packet socket of the offloader
 	watches [3]unix.PollFd // netlink sockets by subject; -1 if the kernel lacks the protocol
 	stale   [3]bool        // the subject has changed since it was inspected
 
@@ -35,8 +37,8 @@ type bypass struct {
 	inspected             time.Time
 }
 
-func newBypass() (*bypass, error) {
-	b := &bypass{headers: map[int]int{}}
+func newBypass(frames int) (*bypass, error) {
+	b := &bypass{frames: frames, headers: map[int]int{}}
 	const xfrmPolicy = 4 // XFRMNLGRP_POLICY
 	var errs [3]error
 	errs[routing] = b.watch(routing, unix.NETLINK_ROUTE, unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_NEXTHOP,
@@ -94,7 +96,7 @@ func (b *bypass) allowed(link, headerSize int, now time.Time) bool {
 		b.stale[routing] = false
 	}
 	if _, known := b.headers[link]; !known {
-		b.headers[link] = linkHeaderSize(link)
+		b.headers[link] = linkHeaderSize(b.frames, link)
 	}
 	if b.headers[link] != headerSize {
 		return false
@@ -116,19 +118,28 @@ func (b *bypass) allowed(link, headerSize int, now time.Time) bool {
 
 // linkHeaderSize returns the size of a device's link-layer header, or -1 unless the device is known to need nothing
 // else. Some tunnels, for example, take their destination from the packet's route.
-func linkHeaderSize(index int) int {
+func linkHeaderSize(frames, index int) int {
+	kinds := []string{"device", "veth", "bridge", "bond", "team", "vlan", "macvlan", "tuntap", "wireguard"}
 	link, err := netlink.LinkByIndex(index)
-	if err != nil || !slices.Contains([]string{"device", "veth", "bridge", "bond", "team", "vlan", "macvlan", "tuntap",
-		"wireguard"}, link.Type()) {
+	if err != nil || !slices.Contains(kinds, link.Type()) {
 		return -1
 	}
-	switch link.Attrs().EncapType {
-	case "ether":
-		return ethernetSize
-	case "none":
-		return 0
+	size, known := map[string]int{"ether": ethernetSize, "none": 0}[link.Attrs().EncapType]
+	if !known || reservesMore(frames, link.Attrs(), size) {
+		return -1
 	}
-	return -1
+	return size
+}
+
+// reservesMore reports whether a device's hard_header_len may exceed size, as for a VLAN that is tagged in software. A
+// packet socket takes that for the offset of the IP header, and the packet would be segmented wrongly.
+//
+// The length shows only in the size of the largest frame (packet_snd in net/packet/af_packet.c). The frame that asks
+// for it is never sent, because its checksum starts at an invalid offset.
+func reservesMore(frames int, link *netlink.LinkAttrs, size int) bool {
+	frame := make([]byte, vnetSize+size+min(link.MTU, math.MaxUint16)+1)
+	frame[0] = unix.VIRTIO_NET_HDR_F_NEEDS_CSUM
+	return !errors.Is(unix.Sendto(frames, frame, 0, &unix.SockaddrLinklayer{Ifindex: link.Index}), unix.EMSGSIZE)
 }
 
 // tracksOrFilters reports whether connections are tracked, or iptables-legacy has a table. The tracker rejects

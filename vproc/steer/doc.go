@@ -6,6 +6,9 @@
 // transmits the replies. The guest is in a network namespace where every address is local, so it keeps its original
 // addresses. No node changes its routes or firewall.
 //
+// Packets of up to 64 KiB cross the tunnel whole. The owner gives them whole to its network device if no firewall or
+// IPsec policy needs to see the segments, and otherwise sends each segment through the IP layer.
+//
 // The owner knows about guests only through claims, which the hosting node sends during a migration and repeats every
 // reportTime. Tunnels and daemons may restart and packets may be lost; TCP retransmits them. Packets are queued from
 // the time the old socket stops receiving until the migration commits, and whenever there is no tunnel.
@@ -18,6 +21,8 @@
 //
 //	departure.go, arrival.go        the source and target of a migration
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
+//	offload.go, bypass.go           sending large packets whole; when that is allowed
+//	stock.go                        new sockets for an arrival
 //	guest.go, netns.go              claims and queued packets; the network namespace
 //	recover.go, *_records.go        taking over the sockets, relays and channels of a crashed daemon
 //	transit.go                      the same for sockets whose migration it was committing

@@ -40,7 +40,9 @@ type netns struct {
 func (n *netns) run(existing *os.File, made chan<- error) {
 	_ = sys.OnThread(func() error {
 		n.emitter = emitter{-1, -1}
-		steps := []func() error{unshareNetwork, n.open, setRoutes, setRules}
+		var creator *os.File
+		create := func() (err error) { creator, err = unshareNetwork(); return err }
+		steps := []func() error{create, n.open, setRoutes, setRules}
 		if existing != nil {
 			steps = []func() error{func() error { return unix.Setns(int(existing.Fd()), unix.CLONE_NEWNET) }, n.open}
 		}
@@ -50,6 +52,7 @@ func (n *netns) run(existing *os.File, made chan<- error) {
 				err = step()
 			}
 		}
+		_ = creator.Close()
 		for made <- err; err == nil; err = n.ctx.Err() {
 			select {
 			case f := <-n.calls:
@@ -66,27 +69,26 @@ func (n *netns) run(existing *os.File, made chan<- error) {
 // lists the sockets, which otherwise walks the tables of the whole machine.
 //
 // The sizes are settings of the creator's namespace (tcp_child_ehash_entries in ip-sysctl.rst), so a temporary
-// namespace is the creator. If they cannot be written, that one is used.
-func unshareNetwork() error {
+// namespace is the creator. The caller closes it after the set-up, which its removal would delay. If the settings
+// cannot be written, the temporary namespace is used, and creator is nil.
+func unshareNetwork() (creator *os.File, err error) {
 	const settings = "/proc/sys/net/ipv4/"
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		return err
-	}
-	if os.WriteFile(settings+"tcp_child_ehash_entries", []byte("8192"), 0) != nil {
-		return nil
+	err = unix.Unshare(unix.CLONE_NEWNET)
+	if err != nil || os.WriteFile(settings+"tcp_child_ehash_entries", []byte("8192"), 0) != nil {
+		return nil, err
 	}
 	_ = os.WriteFile(settings+"udp_child_hash_entries", []byte("1024"), 0)
 	limits := map[string][]byte{} // their defaults depend on the size of the table
 	for _, name := range []string{"tcp_max_syn_backlog", "tcp_max_tw_buckets"} {
 		limits[name], _ = os.ReadFile(settings + name)
 	}
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		return err
+	creator, _ = os.Open("/proc/thread-self/ns/net") // else it is removed at once
+	if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
+		for name, value := range limits {
+			_ = os.WriteFile(settings+name, value, 0)
+		}
 	}
-	for name, value := range limits {
-		_ = os.WriteFile(settings+name, value, 0)
-	}
-	return nil
+	return creator, err
 }
 
 // do calls f in it; nil is that of this process.

@@ -31,7 +31,8 @@ func TestOwnSocketTables(t *testing.T) {
 	}
 	inNewNetwork(t, func() error {
 		limits := strings.Join(read("tcp_max_syn_backlog", "tcp_max_tw_buckets"), " ")
-		err := unshareNetwork()
+		creator, err := unshareNetwork()
+		defer creator.Close()
 		got := read("tcp_ehash_entries", "udp_hash_entries", "tcp_max_syn_backlog", "tcp_max_tw_buckets")
 		if want := "8192 1024 " + limits; strings.Join(got, " ") != want { // the size of a shared table is negative
 			t.Errorf("the settings are %v, want %s", got, want)
@@ -130,7 +131,11 @@ func TestLargePackets(t *testing.T) {
 		}
 	}
 	data := bytes.Repeat([]byte("0123456"), 1<<18)
-	for i, fd := range n.move(n.owner, n.host, fds) {
+	fds = n.move(n.owner, n.host, fds)
+	testkit.Must(t, n.host.guests[1].do(func() error { // a namespace inherits this from the machine
+		return os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("1"), 0)
+	}))
+	for i, fd := range fds {
 		testkit.Must(t, unix.SetNonblock(fd, true))
 		guest := os.NewFile(uintptr(fd), "guest")
 		testkit.Must(t, errors.Join(guest.SetDeadline(time.Now().Add(30*time.Second)),

@@ -174,6 +174,21 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 		w.data, w.cut = bytes.Repeat(w.data, 2)[:testSegments*1500], 1500 // larger segments need a new pilot, which does not fit
 		return errors.Join(err, w.check("", ""))
 	})
+	forFamilies(t, "long-header", func(w *offloadTest) error { // veth has 4 bytes more than that size
+		err := w.check(setup, whole)
+		link, failed := netlink.LinkByName("va")
+		if err = errors.Join(err, failed); err != nil {
+			return err
+		}
+		more := reservesMore(w.c.offloader.frames, link.Attrs(), ethernetSize-4)
+		for buffer := make([]byte, maxPacket); err == nil; {
+			var n int
+			if n, err = unix.Read(int(w.tap), buffer); !more || n >= link.Attrs().MTU {
+				return fmt.Errorf("the longer header was found: %v; a frame of %d bytes was sent", more, n)
+			}
+		}
+		return nil
+	})
 	forFamilies(t, "tun", func(w *offloadTest) error { // like WireGuard, it has no link-layer header
 		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 		if err != nil {
