@@ -38,8 +38,9 @@ func Options(fd int) (all []*Option) {
 	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	family, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 	for _, l := range optionNames {
-		if l.level == unix.SOL_IPV6 && family != unix.AF_INET6 || l.level == unix.SOL_TCP && kind != unix.SOCK_STREAM ||
-			l.level != unix.SOL_SOCKET && family == unix.AF_UNIX {
+		if l.level != unix.SOL_SOCKET && family == unix.AF_UNIX ||
+			l.level == unix.SOL_IPV6 && family != unix.AF_INET6 ||
+			l.level == unix.SOL_TCP && kind != unix.SOCK_STREAM {
 			continue
 		}
 		for _, name := range l.names {

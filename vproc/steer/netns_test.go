@@ -32,7 +32,7 @@ func TestOwnSocketTables(t *testing.T) {
 	inNewNetwork(t, func() error {
 		limits := strings.Join(read("tcp_max_syn_backlog", "tcp_max_tw_buckets"), " ")
 		creator, err := unshareNetwork()
-		defer creator.Close()
+		_ = creator.Close()
 		got := read("tcp_ehash_entries", "udp_hash_entries", "tcp_max_syn_backlog", "tcp_max_tw_buckets")
 		if want := "8192 1024 " + limits; strings.Join(got, " ") != want { // the size of a shared table is negative
 			t.Errorf("the settings are %v, want %s", got, want)
