@@ -96,6 +96,7 @@ func (s *directStreams) run(ctx context.Context, d *rexec.Daemon) {
 	for _, connType := range []byte{protocol.ConnMigration, protocol.ConnPageServer, protocol.ConnGuestTunnel} {
 		s.Transport.HandleBulk(directStream+string(connType),
 			func(ctx context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
+				hastenPages(connType, stream)
 				if (connType != protocol.ConnMigration || s.isUp()) && d.ServeDirect(connType, from.Node, stream) {
 					<-ctx.Done()
 				}
@@ -171,12 +172,19 @@ func (s *directStreams) Dial(ctx context.Context, n id.Node, connType byte) (net
 		delete(s.accepts, n) // it may have been downgraded
 		return nil, err
 	}
-	if connType == protocol.ConnMigration {
+	if hastenPages(connType, stream); connType == protocol.ConnMigration {
 		if err := awaitAdmission(stream); err != nil {
 			return nil, errors.Join(err, stream.Close())
 		}
 	}
 	return stream, nil
+}
+
+// hastenPages shortens the round trips of a page stream, for which a thread waits.
+func hastenPages(connType byte, stream ics.Stream) {
+	if connType == protocol.ConnPageServer {
+		ics.Hasten(stream)
+	}
 }
 
 // awaitAdmission reads the byte with which rexec.Daemon.ServeDirect admits a migration.

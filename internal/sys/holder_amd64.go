@@ -9,7 +9,7 @@ import (
 
 // holderProgram returns the executable file for StartHolder. Its first page has the code and a table of system calls,
 // which it makes until one fails. Its second page has the data that their arguments point to.
-func holderProgram(at uint64) []byte {
+func holderProgram() []byte {
 	const dataAddress, missingPage = 0x20000000, 0x30000000
 	const writable, fixed = unix.PROT_READ | unix.PROT_WRITE, unix.MAP_PRIVATE | unix.MAP_FIXED
 	var data []byte
@@ -39,7 +39,9 @@ func holderProgram(at uint64) []byte {
 		{unix.SYS_PRCTL, unix.PR_SET_NAME, place([]byte("ssi-holder\x00"))},
 		{unix.SYS_SENDMSG, holderSocket, message},
 		{unix.SYS_CLOSE, holderUffd},
-		{unix.SYS_PREAD64, holderMemory, missingPage, 1, at},
+		{unix.SYS_CLOSE, holderMemory},
+		{unix.SYS_RECVMSG, holderSocket, message}, // its descriptor gets the lowest free number
+		{unix.SYS_READ, holderMemory, missingPage, 1},
 		{unix.SYS_EXIT},
 	})
 	file := make([]byte, uffdPage, uffdPage+len(data))

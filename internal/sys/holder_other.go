@@ -3,4 +3,4 @@
 package sys
 
 // holderProgram returns the executable file for StartHolder; this processor has none yet.
-func holderProgram(uint64) []byte { return nil }
+func holderProgram() []byte { return nil }

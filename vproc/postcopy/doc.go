@@ -2,7 +2,7 @@
 //
 // The source node keeps the old memory in a page server (Loan), identified by a token. The target node has a
 // userfaultfd(2) for the process and a Pull that fetches pages. A thread that touches a missing page blocks until that
-// page and its neighbours arrive. While no thread is waiting, the Pull fetches the remaining pages. Lost connections
+// page arrives. While no thread is waiting, the Pull fetches the remaining pages. Lost connections
 // are re-established. wire.go defines the protocol. A child forked during the transfer lacks the same pages and is
 // tracked as a separate address space (space). The tracking follows mremap(2), munmap(2) and madvise(2), and ends on
 // execve(2) or exit.
@@ -15,10 +15,12 @@
 // the journal of their address space (journal.go). A sys.Rescuer saves the userfaultfd of a child that is not yet
 // stored.
 //
+// The holder and the rescuer can be started before the process is frozen (spares.go).
+//
 // A Pull has one goroutine for the connection, one for pacing, one for its rescuer and one per address space. A Loan
 // has a process that holds the memory and, if it was recovered, a goroutine that closes it. Serve runs in the caller's
 // goroutine. Pull.mu guards a Pull and its address spaces, and is held from reading an event until the event is
-// journalled. Service.mu is a leaf lock.
+// journalled. Service.mu and spares.mu are leaf locks.
 //
 // A Pull fails after Patience without a page. It allows maxSpaces address spaces and maxAsked requests in flight. The
 // kernel does not order events from different threads (see window) and omits some (InstallGuard, WipeOnFork).

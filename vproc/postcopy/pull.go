@@ -42,7 +42,7 @@ type Pull struct {
 	fetch
 }
 
-// Memory is a process that is being restored, and stands still.
+// Memory is a process that is frozen and being restored.
 type Memory struct {
 	PID   int
 	Uffd  int      // a new userfaultfd(2) of it, that does not block
@@ -55,46 +55,39 @@ type Memory struct {
 func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 	// A reader of /proc can keep an address space alive after execve(2).
 	s.eachRecovered(token, func(p *Pull) { p.record.set(flagSuperseded) })
-	begun := sys.Userfault(m.Uffd).Begin() // before that it tells the runtime's poller of an error
+	err := sys.Userfault(m.Uffd).Begin() // before that it tells the runtime's poller of an error
 	first, l := newSpace(os.NewFile(uintptr(m.Uffd), "userfaultfd")), label{token, from, int32(m.PID)}
-	file, err := sys.MemoryFile("ssi-pull", 0, wire.Append(nil, l))
-	err = cmp.Or(begun, err)
 	for a := range slices.Chunk(m.Areas, 2) {
 		first.windows = append(first.windows, window{start: a[0], end: a[1], from: a[0]})
 		err = cmp.Or(err, first.uffd.Register(a[0], a[1]))
 	}
 	if err != nil {
-		_, _ = first.file.Close(), file.Close()
+		_ = first.file.Close()
 		return nil, fmt.Errorf("set up userfaultfd: %w", err)
 	}
-	var order []uint64
-	for r := range slices.Chunk(m.Pages, 2) {
-		for c := range chunksOf(r[0], r[1]) {
-			first.lacks.add(c)
-			order = append(order, c.At)
-		}
+	kit, err := s.kits.take()
+	if err != nil {
+		_ = first.file.Close()
+		return nil, err
 	}
-	rec, err := openRecord(file)
-	p := s.newPull(l, rec)
-	p.spaces = []*space{first}
-	if err == nil {
-		err = p.store()
-	}
-	if err == nil {
+	wire.Append(kit.record.mem[:0], l)
+	p := s.newPull(l, kit.record)
+	p.spaces, p.rescuer = []*space{first}, kit.rescuer
+	first.lacks, p.order = pagesOf(m.Pages)
+	if err = p.store(); err == nil {
 		err = p.keep(first)
 	}
 	if err != nil {
 		p.close()
 		return nil, err
 	}
-	p.order = slices.Compact(order)
 	p.start()
 	return p, nil
 }
 
 // newPull takes the record.
 func (s *Service) newPull(l label, rec *record) *Pull {
-	p := &Pull{label: l, s: s, record: rec, fetch: fetch{idle: make(chan struct{}, 1)}}
+	p := &Pull{label: l, s: s, record: rec, fetch: fetch{idle: make(chan struct{}, 1), touched: touchedChunks{}}}
 	p.ctx, p.end = context.WithCancelCause(s.ctx)
 	return p
 }

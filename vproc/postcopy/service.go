@@ -33,6 +33,9 @@ type Service struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup
+	buffers sync.Pool // of *buffer
+	holders spares[*sys.Holder]
+	kits    spares[*pullKit]
 
 	mu    sync.Mutex
 	loans map[Token]*Loan
@@ -43,6 +46,8 @@ type Service struct {
 func New(c Config) *Service {
 	s := &Service{c: c, serves: sync.OnceValue(sys.ServesFaults), loans: map[Token]*Loan{}, pulls: map[*Pull]bool{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.buffers.New = func() any { return new(buffer) }
+	s.holders.create, s.kits.create = startHolder, newPullKit
 	return s
 }
 

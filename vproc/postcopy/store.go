@@ -12,10 +12,13 @@ const (
 	pullsShelf = "pull records"
 )
 
-// store starts the rescuer and stores the pull. A child runs as soon as its fork event is read, and would get zeros if
+// store stores the pull, with a rescuer. A child runs as soon as its fork event is read, and would get zeros if
 // its userfaultfd were closed with this daemon before keep.
 func (p *Pull) store() (err error) {
-	if p.rescuer, err = sys.StartRescuer(p.record.file, childAt); err == nil {
+	if p.rescuer == nil {
+		p.rescuer, err = sys.StartRescuer(p.record.file, childAt)
+	}
+	if err == nil {
 		p.box, err = p.s.records.Put(p.record.file, p.rescuer.Socket)
 	}
 	return err

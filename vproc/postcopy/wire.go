@@ -3,6 +3,7 @@ package postcopy
 import (
 	"iter"
 	"math/bits"
+	"slices"
 	"time"
 )
 
@@ -16,7 +17,7 @@ type chunk struct {
 
 const (
 	pageSize = 4096
-	// chunkSize is the most bytes of a request, and nearby how many pages come with one that is touched.
+	// chunkSize is the most bytes of a request, and nearby the most pages that come with one that is touched.
 	chunkSize, nearby = 64 * pageSize, 16
 	chunkHead         = 16 // bytes of a chunk on the wire
 	gone              = 1
@@ -25,6 +26,9 @@ const (
 	// silentTime is how long an answer may take before the connection is made again.
 	silentTime = 5 * time.Second
 )
+
+// A buffer has room for the largest answer.
+type buffer [chunkHead + chunkSize]byte
 
 // Token names a Loan.
 type Token [16]byte
@@ -67,6 +71,22 @@ func (c chunk) before(at uint64) int { return chunk{Pages: c.Pages & (pageAt(at)
 // pages is a set of those of the old memory, by their chunks. It has no empty ones.
 type pages map[uint64]uint64
 
+// pagesOf returns the pages between the starts and ends of sorted ranges, and the addresses of their chunks.
+func pagesOf(ranges []uint64) (all pages, order []uint64) {
+	var size uint64
+	for r := range slices.Chunk(ranges, 2) {
+		size += r[1] - r[0]
+	}
+	all, order = make(pages, size/chunkSize), make([]uint64, 0, size/chunkSize+2)
+	for r := range slices.Chunk(ranges, 2) {
+		for c := range chunksOf(r[0], r[1]) {
+			all.add(c)
+			order = append(order, c.At)
+		}
+	}
+	return all, slices.Compact(order)
+}
+
 func (p pages) add(c chunk) { p[c.At] |= c.Pages }
 
 func (p pages) remove(start, end uint64) {
@@ -79,4 +99,17 @@ func (p pages) removeChunk(c chunk) {
 	if p[c.At] &^= c.Pages; p[c.At] == 0 {
 		delete(p, c.At)
 	}
+}
+
+// touchedChunks is the set of chunks in which a thread has waited for a page.
+type touchedChunks map[uint64]bool
+
+// around notes a fault and returns the pages to fetch for it. The first fault in a region gets one page, which arrives
+// soonest. Later ones show that the region is in use, and get the nearby pages too.
+func (t touchedChunks) around(page chunk) chunk {
+	busy := t[page.At] || t[page.At-chunkSize] || t[page.At+chunkSize]
+	if t[page.At] = true; busy {
+		page.Pages = (1<<nearby - 1) << (bits.TrailingZeros64(page.Pages) / nearby * nearby)
+	}
+	return page
 }
