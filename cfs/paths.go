@@ -18,7 +18,8 @@ const pathPoll = 2 * time.Second
 // watchPaths makes the clients use small packets while the path to their server drops large ones. Otherwise that
 // server would expel this node. It runs until ctx ends.
 func (r *Root) watchPaths(ctx context.Context) {
-	transport := r.Cluster.Transport()
+	transport, poller := r.Cluster.Transport(), r.Role.NewPoller()
+	defer poller.Close()
 	for retry.Pause(ctx, pathPoll) == nil && !supervise.ShuttingDown() {
 		narrow := transport.Narrow()
 		if changed, err := r.Role.Change(func(p *cfsd.Plan) { p.Narrow = narrow }); err != nil {
@@ -30,9 +31,9 @@ func (r *Root) watchPaths(ctx context.Context) {
 			continue
 		}
 		ask, cancel := context.WithTimeout(ctx, supervise.HangTimeout)
-		status, _ := r.Role.Status(ask, false) // the supervisor reports errors
+		mounts, _ := poller.Mounts(ask) // the supervisor reports errors
 		cancel()
-		for _, m := range status.Mounts {
+		for _, m := range mounts {
 			if m.Ready && (!m.Connected || m.Waiting >= pathPoll) {
 				transport.CheckPath(m.Node)
 			}

@@ -35,6 +35,8 @@ type heartbeat struct {
 
 // StartHeartbeat asks PID 1 to restart this daemon if it hangs. Heartbeats continue until the connection ends. Close
 // does not wait for a probe, because a deadlocked daemon must be able to exit.
+//
+// The heartbeats also make an idle daemon free its garbage (trim.go).
 func (c *Client) StartHeartbeat() {
 	beat := func() {
 		if _, err := c.ask(OpHeartbeat, "", nil); !errors.Is(err, ErrLost) {
@@ -42,7 +44,10 @@ func (c *Client) StartHeartbeat() {
 		}
 	}
 	beat()
+	beats := make(chan struct{}, 1)
+	go trimAt(beats) // a collection must not delay a heartbeat
 	go func() {
+		defer close(beats)
 		for retry.Pause(c.connected, HeartbeatInterval) == nil {
 			c.heartbeat.mu.Lock()
 			probes := c.heartbeat.probes
@@ -51,6 +56,10 @@ func (c *Client) StartHeartbeat() {
 				probe(c.connected)
 			}
 			beat()
+			select {
+			case beats <- struct{}{}:
+			default:
+			}
 		}
 	}()
 }

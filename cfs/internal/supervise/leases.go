@@ -24,7 +24,7 @@ const (
 	// ends its locks and remote commands, so the total delay must outlast the 30 s link outage of a spanning tree
 	// change.
 	expelTimeout = 20 * time.Second
-	// troublePoll is the interval for polling cfsd.Control.Troubles, and the timeout for methodMissed.
+	// troublePoll is the interval for polling cfsd.Poller.Troubles, and the timeout for methodMissed.
 	troublePoll = time.Second
 	// maxShownPIDs limits the status line about lost locks.
 	maxShownPIDs = 8
@@ -64,10 +64,12 @@ func (l *Leases) Run(ctx context.Context) error {
 	defer wg.Wait()
 	wg.Go(func() { l.publish(ctx) })
 	wg.Go(func() { l.cluster.Readmit(ctx, l.soleRootServer) })
+	poller := l.daemon.NewPoller()
+	defer poller.Close()
 	var suspects map[suspect]time.Time
 	for range retry.Until(ctx, troublePoll, troublePoll) {
 		ask, cancel := context.WithTimeout(ctx, HangTimeout)
-		troubles, _ := l.daemon.Troubles(ask) // Supervisor.Run reports a daemon that does not answer
+		troubles, _ := poller.Troubles(ask) // Supervisor.Run reports a daemon that does not answer
 		cancel()
 		l.reportLostLocks(troubles.LostLocks)
 		suspects = l.resolve(ctx, troubles.Unresponsive, suspects)
