@@ -92,6 +92,11 @@ func (s Stats) each(calls int) Stats {
 	return Stats{N: s.N, Median: s.Median / n, Worst: s.Worst / n, Best: s.Best / n}
 }
 
+// plus is the sum of two steps that follow each other.
+func (s Stats) plus(o Stats) Stats {
+	return Stats{N: max(s.N, o.N), Median: s.Median + o.Median, Worst: s.Worst + o.Worst, Best: s.Best + o.Best}
+}
+
 // peer is what was measured of another program, or why nothing was.
 func peer(name, unit string, s samples, err error) Peer {
 	if err != nil {

@@ -16,20 +16,22 @@ import (
 )
 
 const (
-	idleBudget   = 0.5 // % of a core
-	memoryBudget = 60  // MB, all roles of a node
-	initBudget   = 12  // MB, PID 1
-	sizeBudget   = 25  // MB
-	readyBudget  = 2   // s
-	idleSettle   = 3 * time.Second
+	idleBudget   = 0.5              // % of a core
+	memoryBudget = 60               // MB of PSS, all roles of a node
+	initBudget   = 12               // MB, PID 1
+	sizeBudget   = 25               // MB
+	readyBudget  = 2                // s
+	idleSettle   = 20 * time.Second // a daemon frees its garbage when it has been idle
 	idleWindow   = 3 * time.Second
 	idleWindows  = 10
 	labStarts    = 7
 )
 
-// measureIdle measures nodes that do nothing, in both profiles: CPU time by their
-// cgroups, and memory.
-func measureIdle(ctx context.Context, s *site) ([]Result, error) {
+// measureIdle measures nodes that do nothing, with all daemons and in both profiles: CPU time by their cgroups, and
+// memory.
+func measureIdle(ctx context.Context, s *site) (_ []Result, err error) {
+	s.cfs = true
+	defer func() { s.cfs, err = false, errors.Join(err, s.endLab()) }()
 	if err := s.startCommon(ctx, profileLAN); err != nil {
 		return nil, err
 	}
@@ -51,6 +53,11 @@ func measureIdle(ctx context.Context, s *site) ([]Result, error) {
 		cpu.Error, memory.Error = etcdErr.Error(), etcdErr.Error()
 	}
 	lan.Peers = []Peer{cpu}
+	sizes, err := s.memory()
+	if err != nil {
+		return nil, err
+	}
+	sizes[len(sizes)-1].Peers = []Peer{memory}
 	if err := s.endLab(); err != nil {
 		return nil, err
 	}
@@ -62,11 +69,6 @@ func measureIdle(ctx context.Context, s *site) ([]Result, error) {
 		return nil, err
 	}
 	fast.Figure = "idle node, share of a core (fast)"
-	sizes, err := s.memory()
-	if err != nil {
-		return nil, err
-	}
-	sizes[len(sizes)-1].Peers = []Peer{memory}
 	return append([]Result{lan, fast}, sizes...), nil
 }
 
@@ -76,7 +78,7 @@ func (s *site) idleCPU(ctx context.Context) (Result, error) {
 	if err := retry.Pause(ctx, idleSettle); err != nil {
 		return r, err
 	}
-	names := roleNames()
+	names := s.roleNames()
 	byRole := func() ([]time.Duration, error) {
 		sums := make([]time.Duration, len(names))
 		for n := id.Node(1); n <= nodes; n++ {
@@ -145,15 +147,15 @@ func (e *etcd) idle(ctx context.Context) (cpu, memory Stats, err error) {
 	if err != nil {
 		return cpu, memory, err
 	}
-	var rss []float64
+	var pss []float64
 	for _, m := range e.members {
 		f, err := usage(m.cmd.Process.Pid)
 		if err != nil {
 			return cpu, memory, err
 		}
-		rss = append(rss, f["Rss"])
+		pss = append(pss, f["Pss"])
 	}
-	return statsOf(percent, times), statsOf(mb, rss), nil
+	return statsOf(percent, times), statsOf(mb, pss), nil
 }
 
 func share(used time.Duration) float64 { return 100 * float64(used) / float64(idleWindow) }
@@ -223,7 +225,7 @@ func usage(pid int) (footprint, error) {
 
 // memory is a figure per role and one for all of them, the last, over the nodes.
 func (s *site) memory() ([]Result, error) {
-	names := roleNames()
+	names := s.roleNames()
 	per := make([][]footprint, len(names)+1) // role, node; the last is all of them
 	for n := id.Node(1); n <= nodes; n++ {
 		roles, err := s.roles(n)
@@ -243,12 +245,12 @@ func (s *site) memory() ([]Result, error) {
 		}
 		per[len(names)] = append(per[len(names)], sum)
 	}
-	figures := []Result{{Figure: "memory of PID 1 (RSS)", Budgets: []Budget{{Limit: initBudget}}}}
+	figures := []Result{{Figure: "memory of PID 1 (PSS)", Budgets: []Budget{{Limit: initBudget}}}}
 	for _, name := range names[1:] {
-		figures = append(figures, Result{Figure: "memory of the role " + name + " (RSS)"})
+		figures = append(figures, Result{Figure: "memory of `" + name + "` (PSS)"})
 	}
 	figures = append(figures,
-		Result{Figure: "memory of all roles (sum of RSS)", Budgets: []Budget{{Limit: memoryBudget}}})
+		Result{Figure: "memory of all daemons (PSS)", Budgets: []Budget{{Limit: memoryBudget}}})
 	for i := range figures {
 		pick := func(key string) Stats {
 			var list []float64
@@ -257,8 +259,8 @@ func (s *site) memory() ([]Result, error) {
 			}
 			return statsOf(mb, list)
 		}
-		figures[i].Unit, figures[i].Stats = mb, pick("Rss")
-		figures[i].Note = fmt.Sprintf("PSS %s MB, anonymous %s MB", number(pick("Pss").Median),
+		figures[i].Unit, figures[i].Stats = mb, pick("Pss")
+		figures[i].Note = fmt.Sprintf("RSS %s MB, anonymous %s MB", number(pick("Rss").Median),
 			number(pick("Anonymous").Median))
 	}
 	return figures, nil

@@ -28,6 +28,7 @@ const (
 	jobCount = "count" // count the processes in /proc; prints the number
 	jobObey  = "obey"  // do one job after the other, see worker.go
 	jobServe = "serve" // the other side of connections, see serve.go
+	jobFloor = "floor" // measure a floor, see floors.go
 	jobSSHD  = "sshd"  // becomes sshd, see ssh.go
 )
 
@@ -55,6 +56,8 @@ func runJob(name string, args []string) error {
 	switch name {
 	case jobSSHD:
 		return becomeSSHD(o)
+	case jobFloor:
+		return runFloor(ctx, o.Argv)
 	case jobObey:
 		if o.Apart {
 			if err := ownProc(); err != nil {

@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/lab"
 )
 
@@ -26,99 +26,172 @@ var movesSource []byte
 
 const (
 	movesProgram = shareDir + "/moves"
-	movesInLab   = "/srv/moves" // what the nodes write to their root stays in the lab
-	gapMoves     = 30
-	// movesTime is how long one run of the program may take.
-	movesTime = 90 * time.Second
+	// What the nodes write to their root stays in the lab.
+	movesInLab, benchInLab = "/srv/moves", "/srv/bench"
+	// movesRounds is how often a figure takes turns with its floor, and movesTime how long one turn may take.
+	movesRounds = 3
+	movesTime   = 90 * time.Second
 )
+
+// moveRow is a figure of the group "moves".
+type moveRow struct {
+	figure, unit string
+	args, name   string  // for programs/moves.c, and the name of the samples in its output
+	limit        float64 // times the floor; 0: none
+	floor        moveFloor
+	criu         int // the size in MB with which CRIU is a peer; 0: it is none
+}
+
+// moveFloor is a sum of medians. Each term is a kind of floors.go, or arguments for programs/moves.c.
+type moveFloor struct {
+	name  string
+	terms []string
+}
+
+func moveRows() []moveRow {
+	var (
+		stop   = moveFloor{"floor: stop, read smaps, run 2 programs", []string{"stop 1 9"}}
+		fork   = moveFloor{"floor: the same and a fork", []string{"stop 1 9", "fork 10 9"}}
+		memory = moveFloor{"floor: TLS into new pages", []string{floorMemory}}
+		fault  = moveFloor{"floor: userfault and TLS round trip", []string{"fault 4 1", floorTrip}}
+		pipe   = moveFloor{"floor: pipes relayed over TLS", []string{floorPipe}}
+		tcp    = moveFloor{"floor: TCP relayed over TLS", []string{floorTCP}}
+	)
+	return []moveRow{
+		{"freeze, 1 MB", ms, "gap 1 9 post", "gap", 4.5, stop, 1},
+		{"freeze, 1 MB, 20,000 descriptors on the node", ms, "crowd 1 9 post", "gap", 4.5, stop, 0},
+		{"freeze, 1 MB, terminal, sockets and files", ms, "real 1 9 post", "gap", 0, stop, 0},
+		{"freeze, 10 threads and 200 descriptors", ms, "busy 1 9 post", "gap", 10, stop, 0},
+		{"freeze, 1 GB", ms, "gap 1000 3 post", "gap", 5, stop, 1000},
+		{"1 GB migrated, post-copy", seconds, "whole 1000 1 post", "took", 1.9, memory, 0},
+		{"1 GB migrated, pre-copy", seconds, "whole 1000 1 pre", "took", 0, memory, 0},
+		{"1 GB migrated while frozen", seconds, "whole 1000 1 full", "took", 0, memory, 0},
+		{"a missing page", us, "page 400 2", "page", 3.5, fault, 0},
+		{"rfork, 10 MB", ms, "rfork 10 9", "rfork", 6, fork, 0},
+		{"relayed pipe, writing", mbPerSec, "pipe 1 1", "away", 0.6, pipe, 0},
+		{"relayed pipe, reading", mbPerSec, "pipe-in 1 1", "away", 0.6, pipe, 0},
+		{"migrated TCP, sending", mbPerSec, "tcp 1 1 " + lab.Addr(3), "away", 0.55, tcp, 0},
+		{"migrated TCP, receiving", mbPerSec, "tcp-in 1 1 " + lab.Addr(3), "away", 0.55, tcp, 0},
+		{"migrated TCP, sending, IPv6", mbPerSec, "tcp 1 1 " + addr6(3), "away", 0.55, tcp, 0},
+		{"migrated TCP, receiving, IPv6", mbPerSec, "tcp-in 1 1 " + addr6(3), "away", 0.55, tcp, 0},
+		{"millions of rounds of a loop after migration", perSec, "compute 1 3", "away", 0, moveFloor{}, 0},
+	}
+}
+
+// addr6 is the IPv6 address that startMoves gives a node.
+func addr6(n id.Node) string { return fmt.Sprintf("fd85::%d", n) }
 
 // measureMoves measures processes that go from node 1 to node 2 of a lab whose nodes have one root.
 func measureMoves(ctx context.Context, s *site) (results []Result, err error) {
-	if err := compile(ctx, movesProgram, movesSource); err != nil {
+	defer func() { err = errors.Join(err, s.endLab()) }()
+	if err := s.startMoves(ctx); err != nil {
 		return nil, err
+	}
+	for _, row := range moveRows() {
+		s.say("%s …", row.figure)
+		r, err := s.measureMove(ctx, row)
+		if err != nil {
+			r.Error = err.Error()
+		}
+		results = append(results, r)
+	}
+	return results, nil
+}
+
+func (s *site) startMoves(ctx context.Context) (err error) {
+	if err := compile(ctx, movesProgram, movesSource); err != nil {
+		return err
 	}
 	s.lab, err = lab.Start(ctx, lab.Options{Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes,
 		Profile: profileLAN, Binary: s.ssi, Root: "/", Timeout: labPatience})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	defer func() { err = errors.Join(err, s.endLab()) }()
-	program, err := os.Open(movesProgram)
-	if err != nil {
-		return nil, err
-	}
-	defer program.Close()
-	if _, err := s.lab.Run(ctx, 1, lab.Cmd{Args: []string{"sh", "-c", "cat >$0 && chmod +x $0", movesInLab},
-		Stdin: program, Stderr: os.Stderr, Dir: "/"}); err != nil {
-		return nil, err
-	}
-	// add runs the program, and makes figures of what it prints under their names.
-	add := func(args string, figures ...named) {
-		got, err := s.moves(ctx, args)
-		for _, f := range figures {
-			if f.Stats = statsOf(f.Unit, got[f.name]); err != nil {
-				f.Error = err.Error()
-			} else if home := got["home"]; len(home) > 0 {
-				f.Peers = []Peer{{Name: "before the move", Stats: statsOf(f.Unit, home)}}
-			}
-			results = append(results, f.Result)
+	for n := id.Node(1); n <= nodes; n++ {
+		const add = `set -- $1 $(ip -br address show to $0); ip address add $1/64 dev ${2%@*} nodad`
+		if out, status, err := s.lab.Console(ctx, n, "sh", "-c", add, lab.Addr(n), addr6(n)); err != nil || status != 0 {
+			return errors.Join(err, fmt.Errorf("add an IPv6 address to node %d: %s", n, out))
 		}
 	}
-	gap := []Budget{{Limit: 10}, {Limit: 25, Worst: true}}
-	for _, size := range []int{1, 100, 1000, 4000} {
-		add(fmt.Sprintln("gap", size, gapMoves, api.MemoryPost), named{"gap", Result{
-			Figure: fmt.Sprintf("move of %d MB, longest gap, post-copy", size), Unit: ms, Budgets: gap,
-			Peers: []Peer{criu(ctx, size)}}})
-	}
-	for _, how := range []string{api.MemoryPost, api.MemoryPre, api.MemoryFull} {
-		add("whole 1000 5 "+how,
-			named{"took", Result{Figure: "1000 MB all on the target, --memory " + how, Unit: seconds,
-				Budgets: []Budget{{Limit: 1}}}},
-			named{"gap", Result{Figure: "its longest gap", Unit: ms}})
-	}
-	add(fmt.Sprintln("busy 1", gapMoves, api.MemoryFull), named{"gap", Result{
-		Figure: "move of 10 threads and 200 descriptors, longest gap", Unit: ms, Budgets: []Budget{{Limit: 20}}}})
-	add("page 400 5", named{"page", Result{Figure: "a page that has not come", Unit: us,
-		Budgets: []Budget{{Limit: 80}}}})
-	add("rfork 10 10", named{"rfork", Result{Figure: "rfork of 10 MB", Unit: ms, Budgets: []Budget{{Limit: 5}}}},
-		named{"rate", Result{Figure: "the same, one after the other", Unit: perSec, Budgets: []Budget{{Limit: 200}}}})
-	add("compute 1 9", named{"away", Result{Figure: "millions of rounds of a loop after a move", Unit: perSec,
-		Budgets: []Budget{{Limit: 0.99, Times: true}}}})
-	add("pipe 1 5", named{"away", Result{Figure: "a relayed pipe", Unit: mbPerSec, Budgets: []Budget{{Limit: 500}}}})
-	add("tcp 1 5 "+lab.Addr(3), named{"away", Result{Figure: "TCP to node 3 through a moved socket", Unit: mbPerSec,
-		Budgets: []Budget{{Limit: 0.7, Times: true}}}})
-	return results, nil
+	return errors.Join(s.install(ctx, movesProgram, movesInLab), s.install(ctx, s.self, benchInLab))
 }
 
-// named is a figure whose samples the program prints after a name.
-type named struct {
-	name string
-	Result
+// install copies a program into the root of the lab.
+func (s *site) install(ctx context.Context, from, to string) error {
+	program, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer program.Close()
+	_, err = s.lab.Run(ctx, 1, lab.Cmd{Args: []string{"sh", "-c", "cat >$0 && chmod +x $0", to},
+		Stdin: program, Stderr: os.Stderr, Dir: "/"})
+	return err
 }
 
-// moves runs the program as a user of node 1.
-func (s *site) moves(ctx context.Context, args string) (map[string][]float64, error) {
+func (s *site) measureMove(ctx context.Context, row moveRow) (Result, error) {
+	r := Result{Figure: row.figure, Unit: row.unit}
+	if row.limit > 0 {
+		r.Budgets = []Budget{{Limit: row.limit, Times: true}}
+	}
+	got, terms := map[string][]float64{}, make([]map[string][]float64, len(row.floor.terms))
+	for range movesRounds {
+		for i, term := range row.floor.terms {
+			if terms[i] == nil {
+				terms[i] = map[string][]float64{}
+			}
+			if err := s.moves(ctx, term, terms[i]); err != nil {
+				return r, err
+			}
+		}
+		if err := s.moves(ctx, row.args, got); err != nil {
+			return r, err
+		}
+	}
+	r.Stats = statsOf(row.unit, got[row.name])
+	if len(terms) > 0 {
+		floor := Peer{Name: row.floor.name}
+		for _, term := range terms {
+			floor.Stats = floor.Stats.plus(statsOf(row.unit, term["floor"]))
+		}
+		r.Peers = append(r.Peers, floor)
+	}
+	if home := got["home"]; len(home) > 0 {
+		r.Peers = append(r.Peers, Peer{Name: "before the migration", Stats: statsOf(row.unit, home)})
+	}
+	if row.name != "gap" && len(got["gap"]) > 0 {
+		r.Note = fmt.Sprintf("the longest pause is %s ms", number(statsOf(ms, got["gap"]).Median))
+	}
+	if row.criu > 0 {
+		r.Peers = append(r.Peers, criu(ctx, row.criu))
+	}
+	return r, nil
+}
+
+// moves runs programs/moves.c or a floor as a user of node 1, and adds the samples that it prints to got.
+func (s *site) moves(ctx context.Context, args string, got map[string][]float64) error {
 	ctx, cancel := context.WithTimeout(ctx, movesTime)
 	defer cancel()
 	out, err := os.Create(filepath.Join(base, "moves.out"))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer out.Close()
-	status, err := s.lab.Run(ctx, 1, lab.Cmd{Args: append([]string{movesInLab}, strings.Fields(args)...),
-		Stdout: out, Stderr: os.Stderr, Dir: "/"})
+	argv := append([]string{movesInLab}, strings.Fields(args)...)
+	if len(argv) == 2 {
+		argv = []string{benchInLab, jobArg, jobFloor, fmt.Sprintf(`{"argv":[%q]}`, args)}
+	}
+	status, err := s.lab.Run(ctx, 1, lab.Cmd{Args: argv, Stdout: out, Stderr: os.Stderr, Dir: "/"})
 	if err == nil && status != 0 {
-		err = fmt.Errorf("moves %s: status %d", strings.TrimSpace(args), status)
+		err = fmt.Errorf("%s: status %d", args, status)
 	}
 	text, failed := os.ReadFile(out.Name())
 	err = errors.Join(err, failed)
-	got := map[string][]float64{}
 	for line := range strings.Lines(string(text)) {
 		name, number, _ := strings.Cut(strings.TrimSpace(line), " ")
 		v, bad := strconv.ParseFloat(number, 64)
 		got[name], err = append(got[name], v), errors.Join(err, bad)
 	}
-	return got, err
+	return err
 }
 
 func lastLine(text string) string {

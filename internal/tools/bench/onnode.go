@@ -9,8 +9,7 @@ import (
 )
 
 const (
-	onnodeBudget = 3   // ms, median
-	onnodeRate   = 300 // a second
+	onnodeBudget = 2.6 // times its floor
 	oneByOne     = 6 * time.Second
 	many         = 5 * time.Second
 
@@ -23,7 +22,7 @@ const (
 func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 	onnode := []string{nodeBinary, "onnode", "2", "true"}
 	single := load{Parallel: 1, For: oneByOne, Max: 300}
-	whole := Result{Figure: "onnode 2 true, whole process", Unit: ms, Budgets: []Budget{{Limit: onnodeBudget}}}
+	whole := Result{Figure: "onnode 2 true, whole process", Unit: ms, Budgets: []Budget{{Limit: onnodeBudget, Times: true}}}
 	client := Result{Figure: "the same by a running client", Unit: ms}
 
 	if err := s.timed(ctx, &whole, jobProcs, order{Load: single, Argv: onnode}); err != nil {
@@ -46,38 +45,35 @@ func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 		return peer(name, unit, got, err)
 	}
 	slow := load{Parallel: 1, For: oneByOne, Max: 40}
-	whole.Peers = append(whole.Peers,
-		bySSH("ssh between two netns", ms, slow, sshErr, sshArgv("true")),
-		bySSH("ssh, shared connection", ms, single, keepErr, sharedArgv("true")))
-	for _, p := range []struct {
-		name string
-		argv []string
-	}{
-		{"fork+exec of /bin/true", []string{"/bin/true"}},
-		{emptyPeer, []string{s.empty}},
-		{"fork+exec of `ssi version`", []string{nodeBinary, "version"}},
-	} {
-		if p.argv[0] != "" {
-			got, err := s.inNode(ctx, 1, jobProcs, order{Load: single, Argv: p.argv})
-			whole.Peers = append(whole.Peers, peer(p.name, ms, got, err))
-		}
-	}
+	whole.Peers = []Peer{s.onnodeFloor(ctx, single),
+		bySSH("ssh, shared connection", ms, single, keepErr, sharedArgv("true")),
+		bySSH("ssh between two netns", ms, slow, sshErr, sshArgv("true"))}
 	results := []Result{whole, client}
 	for _, parallel := range []int{2, 8} {
 		l := load{Parallel: parallel, For: many}
 		r := s.rate(ctx, fmt.Sprintf("onnode 2 true, %d at a time", parallel), jobProcs, order{Load: l, Argv: onnode})
 		r.Peers = append(r.Peers, bySSH("ssh between two netns", perSec, l, sshErr, sshArgv("true")))
-		if parallel == 8 {
-			r.Budgets = []Budget{{Limit: onnodeRate}}
-			if s.empty != "" {
-				got, err := s.inNode(ctx, 1, jobProcs, order{Load: l, Argv: []string{s.empty}})
-				r.Peers = append(r.Peers, peer(emptyPeer, perSec, got, err))
-			}
+		if parallel == 8 && s.empty != "" {
+			got, err := s.inNode(ctx, 1, jobProcs, order{Load: l, Argv: []string{s.empty}})
+			r.Peers = append(r.Peers, peer(emptyPeer, perSec, got, err))
 		}
 		results = append(results, r)
 	}
 	o := order{Load: load{Parallel: 8, For: many}, Argv: []string{"true"}, Node: 2}
 	return append(results, s.rate(ctx, "running client, 8 at a time", jobRexec, o)), nil
+}
+
+// onnodeFloor is the start of a Go program, which the caller is, and that of the command.
+func (s *site) onnodeFloor(ctx context.Context, l load) Peer {
+	floor := Peer{Name: "floor: an empty Go program and /bin/true"}
+	for _, program := range []string{s.empty, "/bin/true"} {
+		got, err := s.inNode(ctx, 1, jobProcs, order{Load: l, Argv: []string{program}})
+		if err != nil {
+			return Peer{Name: floor.Name, Error: err.Error()}
+		}
+		floor.Stats = floor.Stats.plus(got.stats(ms))
+	}
+	return floor
 }
 
 // rate is how often a job on node 1 gets something done in a second.

@@ -42,6 +42,7 @@ type site struct {
 	self  string // this program, where nodes see it too
 	empty string // a Go program that does nothing; "" if there is no compiler
 	lab   *lab.Lab
+	cfs   bool       // new labs have their root on CFS
 	ssh   *sshServer // nil until it is needed
 }
 
@@ -124,7 +125,7 @@ func (s *site) startLab(ctx context.Context, profile string, nodes int) error {
 	s.say("starting a lab of %d nodes, profile %s", nodes, profile)
 	l, err := lab.Start(ctx, lab.Options{
 		Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes, Profile: profile, Binary: s.ssi,
-		Share: []string{shareDir}, Timeout: labPatience,
+		Share: []string{shareDir}, Timeout: labPatience, CFS: s.cfs,
 	})
 	if err == nil {
 		s.lab = l
@@ -221,10 +222,16 @@ const (
 	roleMount  = "mount"
 	roleRexecd = "rexecd"
 	roleIOD    = "iod"
+	roleCFS    = "cfs"
 )
 
-func roleNames() []string {
-	return []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd, roleIOD}
+// roleNames lists the roles that each node of the lab has.
+func (s *site) roleNames() []string {
+	names := []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd, roleIOD}
+	if s.cfs {
+		names = append(names, roleCFS)
+	}
+	return names
 }
 
 func (s *site) cgroup(n id.Node) string {

@@ -3,27 +3,45 @@
  *
  *   gap HOW    by `migrate --memory HOW`, and ends them soon after: "gap", in ms
  *   whole HOW  the same, but they get all their memory: "took" too, in s
- *   busy       as gap, with 10 threads and 200 descriptors
+ *   busy HOW   as gap, with 10 threads and 200 descriptors
+ *   real HOW   as gap, with a terminal, a TCP connection, a unix socket and two files
+ *   crowd HOW  as gap, with a pipe to the parent, while another process has 20,000 descriptors
  *   page       they move themselves, and touch pages that have not come: "page", in µs
- *   rfork      "rfork", in ms, and "rate"
- *   compute, pipe, tcp ADDRESS
+ *   rfork      "rfork", in ms
+ *   compute, pipe, pipe-in, tcp ADDRESS, tcp-in ADDRESS
  *              they work, move and work again: "home" and "away", in millions a second
- *   sleep      closes its output, and waits for CRIU */
+ *   sleep      closes its output, and waits for CRIU
+ *
+ * These print "floor", and migrate nothing:
+ *
+ *   stop       as gap, but only stops a child, reads its smaps and runs a program for each node
+ *   fork       in ms
+ *   fault      a page fault that another thread serves, in µs
+ *   write      to descriptor 0, in MB/s; "read" discards its input and prints nothing
+ *
+ * "warm 0 1 BYTES" touches and frees memory, because a virtual machine may have to get it back from its host. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <err.h>
 #include <fcntl.h>
+#include <linux/userfaultfd.h>
+#include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/mman.h>
+#include <sys/ptrace.h>
+#include <sys/resource.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { CLUSTERNODE_NUM = 0x5501, RFORK = 0x5505, MIGRATE = 0x5506, MEGA = 1000000, BLOCK = 1 << 16, PORT = 9 };
+enum { CLUSTERNODE_NUM = 0x5501, RFORK = 0x5505, MIGRATE = 0x5506, MEGA = 1000000, BLOCK = 1 << 16, PAGE = 4096 };
 
 static const char *what;
 static char *memory, block[BLOCK];
@@ -62,24 +80,36 @@ static void *rest(void *none)
 
 static void note_complete(int signal) { complete = signal; }
 
-static void *watch_node(void *moved)
+static char *new_pages(long bytes, int flags)
+{
+	return (char *)must((long)mmap(0, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANON | flags, -1, 0), "mmap");
+}
+
+static void warm(long bytes) { munmap(new_pages(bytes, MAP_POPULATE), bytes); }
+
+static void run(char **argv)
+{
+	pid_t pid;
+	posix_spawn_file_actions_t quiet;
+	posix_spawn_file_actions_init(&quiet), posix_spawn_file_actions_addopen(&quiet, 1, "/dev/null", O_WRONLY, 0);
+	must(-posix_spawn(&pid, argv[0], &quiet, 0, argv, environ), argv[0]), await(pid);
+}
+
+/* Ends watch_clock when the process has been on node 2 for a while. */
+static void *watch_node(void *none)
 {
 	while (syscall(CLUSTERNODE_NUM) != 2)
 		usleep(20000);
-	do
-		usleep(50000);
-	while (is("whole") && !complete);
-	*(volatile int *)moved = 1;
-	return 0;
+	usleep(50000), complete = 1;
+	return none;
 }
 
-/* Looks at the clock every 0.1 ms until it has been on node 2 for a while. */
+/* Looks at the clock every 0.1 ms until the migration is complete. */
 static void watch_clock(int ready)
 {
-	static volatile int moved;
 	double gap = 0;
 	pthread_t t;
-	pthread_create(&t, 0, watch_node, (void *)&moved);
+	pthread_create(&t, 0, is("gap") && size > 100 * MEGA ? watch_node : rest, 0);
 	for (int i = 2; is("busy") && i < 10; i++)
 		pthread_create(&t, 0, rest, 0);
 	for (int i = 0, ends[2]; is("busy") && i < 50; i++) {
@@ -87,30 +117,110 @@ static void watch_clock(int ready)
 		must(open("/bin/sh", O_RDONLY), "open"), must(open("/bin/sh", O_RDONLY), "open");
 	}
 	close(ready);
-	for (double last = now(), next; !moved; last = next)
+	for (double last = now(), next; !complete; last = next)
 		if (usleep(100), (next = now()) - last > gap)
 			gap = next - last;
-	printf("gap %f\n", gap * 1e3);
+	if (!is("stop") && syscall(CLUSTERNODE_NUM) != 2)
+		errx(1, "the process has not moved");
+	printf("%s %f\n", is("stop") ? "floor" : "gap", gap * 1e3);
 	exit(0);
+}
+
+/* Opens what the child of "real" or "crowd" shares with its parent. The parent's ends are every other one. */
+static int open_shared(int *ends)
+{
+	struct sockaddr_in at = {AF_INET, 0, {htonl(INADDR_LOOPBACK)}};
+	socklen_t length = sizeof at;
+	if (!is("real"))
+		return is("crowd") ? must(pipe(ends), "pipe") + 2 : 0;
+	must(socketpair(AF_UNIX, SOCK_STREAM, 0, ends), "socketpair");
+	int listener = socket(AF_INET, SOCK_STREAM, 0);
+	must(bind(listener, (void *)&at, length), "bind"), listen(listener, 1), getsockname(listener, (void *)&at, &length);
+	must(connect(ends[3] = socket(AF_INET, SOCK_STREAM, 0), (void *)&at, length), "connect");
+	ends[2] = must(accept(listener, 0, 0), "accept"), close(listener);
+	unlockpt(ends[4] = must(posix_openpt(O_RDWR | O_NOCTTY), "posix_openpt"));
+	ends[5] = must(open(ptsname(ends[4]), O_RDWR | O_NOCTTY), "open");
+	return 6;
+}
+
+static void stop(pid_t child)
+{
+	char name[32], *nothing[] = {"/bin/true", 0};
+	must(ptrace(PTRACE_SEIZE, child, 0, 0), "seize"), ptrace(PTRACE_INTERRUPT, child, 0, 0), waitpid(child, 0, 0);
+	snprintf(name, sizeof name, "/proc/%d/smaps", child);
+	int smaps = must(open(name, O_RDONLY), name);
+	while (read(smaps, block, BLOCK) > 0)
+		;
+	close(smaps), run(nothing), run(nothing), ptrace(PTRACE_DETACH, child, 0, 0);
 }
 
 static void gap(char *how)
 {
-	char number[16], *argv[] = {"/sbin/ssi", "migrate", "--memory", how, "2", number, 0};
-	int ready[2];
-	pid_t child, migrate;
-	posix_spawn_file_actions_t quiet;
+	char number[16], *migrate[] = {"/sbin/ssi", "migrate", "--memory", how, "2", number, 0};
+	int ready[2], ends[6], shared = open_shared(ends);
 	must(pipe(ready), "pipe");
-	if (!(child = must(fork(), "fork")))
+	pid_t child = must(fork(), "fork");
+	for (int i = !!child; i < shared; i += 2)
+		close(ends[i]);
+	if (!child && is("real")) {
+		setsid(), must(ioctl(ends[5], TIOCSCTTY, 0), "TIOCSCTTY"), dup2(ends[5], 0), close(ends[5]);
+		must(open("/bin/sh", O_RDONLY), "open"), must(open("/etc/passwd", O_RDONLY), "open");
+	}
+	if (!child)
 		close(ready[0]), watch_clock(ready[1]);
-	close(ready[1]), must(read(ready[0], number, 1), "read"), close(ready[0]);
+	close(ready[1]), must(read(ready[0], number, 1), "read"), close(ready[0]), usleep(3000);
 	snprintf(number, sizeof number, "%d", child);
-	posix_spawn_file_actions_init(&quiet), posix_spawn_file_actions_addopen(&quiet, 1, "/dev/null", O_WRONLY, 0);
-	double began = now();
-	must(-posix_spawn(&migrate, argv[0], &quiet, 0, argv, environ), "migrate"), await(migrate);
 	if (is("whole"))
-		printf("took %f\n", now() - began), kill(child, SIGUSR1);
-	await(child);
+		warm(size + size / 8);
+	double began = now();
+	is("stop") ? stop(child) : run(migrate);
+	if (is("whole"))
+		printf("took %f\n", now() - began);
+	usleep(3000), kill(child, SIGUSR1), await(child);
+	for (int i = 0; i < shared; i += 2)
+		close(ends[i]);
+}
+
+/* Starts a process with 20,000 descriptors. */
+static pid_t crowd(void)
+{
+	int ready[2];
+	must(pipe(ready), "pipe");
+	pid_t child = must(fork(), "fork");
+	if (!child) {
+		must(setrlimit(RLIMIT_NOFILE, &(struct rlimit){20000, 20000}), "setrlimit");
+		for (int ends[2]; !pipe(ends);)
+			;
+		close(ready[1]), rest(0);
+	}
+	close(ready[1]), must(read(ready[0], block, 1), "read"), close(ready[0]);
+	return child;
+}
+
+static void *serve_faults(void *uffd)
+{
+	for (struct uffd_msg m; read((long)uffd, &m, sizeof m) > 0;)
+		ioctl((long)uffd, UFFDIO_COPY, &(struct uffdio_copy){m.arg.pagefault.address & -PAGE, (long)memory, PAGE});
+	return 0;
+}
+
+static void faults(void)
+{
+	pthread_t t;
+	char *pages = new_pages(size & -PAGE, 0);
+	long uffd = must(syscall(SYS_userfaultfd, 0), "userfaultfd"), count = size / PAGE;
+	double *took = calloc(count, sizeof *took);
+	must(ioctl(uffd, UFFDIO_API, &(struct uffdio_api){UFFD_API}), "UFFDIO_API");
+	must(ioctl(uffd, UFFDIO_REGISTER, &(struct uffdio_register){{(long)pages, count * PAGE}, UFFDIO_REGISTER_MODE_MISSING}),
+	     "UFFDIO_REGISTER");
+	pthread_create(&t, 0, serve_faults, (void *)uffd);
+	for (long i = 0; i < count; i++) {
+		double began = now();
+		(void)((volatile char *)pages)[i * PAGE];
+		took[i] = now() - began;
+	}
+	for (long i = 0; i < count; i++)
+		printf("floor %f\n", took[i] * 1e6);
 }
 
 /* The rest comes from the lowest address on. */
@@ -127,36 +237,35 @@ static void page(void)
 		printf("page %f\n", took[i] * 1e6);
 }
 
-static void rforks(void)
+static void forks(void)
 {
-	double first = now();
-	for (int i = 0; i < 10; i++) {
-		double began = now();
-		if (!must(syscall(RFORK, 2), "rfork"))
-			_exit(0);
-		printf("rfork %f\n", (now() - began) * 1e3);
-	}
-	printf("rate %f\n", 10 / (now() - first));
-	while (wait(0) > 0)
-		;
+	double began = now();
+	pid_t child = must(is("fork") ? fork() : syscall(RFORK, 2), what);
+	if (!child)
+		_exit(0);
+	printf("%s %f\n", is("fork") ? "floor" : "rfork", (now() - began) * 1e3), await(child);
 }
 
-/* For half a second, into a file unless that is -1. */
-static double work(int to)
+/* For half a second, on a file unless that is -1. */
+static double work(int fd)
 {
 	double began = now(), done = 0;
+	int reads = !!strstr(what, "-in");
 	for (; now() - began < 0.5; done += BLOCK) {
-		for (volatile int i = 0; to < 0 && i < BLOCK; i++)
+		for (volatile int i = 0; fd < 0 && i < BLOCK; i++)
 			;
-		for (long left = BLOCK; to >= 0 && left > 0;)
-			left -= must(write(to, block, left), "write");
+		for (long left = BLOCK, n; fd >= 0 && left > 0; left -= n)
+			if (!(n = must(reads ? read(fd, block, left) : write(fd, block, left), what)))
+				errx(1, "the stream has ended");
 	}
 	return done / MEGA / (now() - began);
 }
 
-static void drain(int from)
+/* The other end of work. */
+static void partner(int fd)
 {
-	while (read(from, block, BLOCK) > 0)
+	signal(SIGPIPE, SIG_IGN);
+	while ((strstr(what, "-in") ? write(fd, block, BLOCK) : read(fd, block, BLOCK)) > 0)
 		;
 	_exit(0);
 }
@@ -164,29 +273,31 @@ static void drain(int from)
 /* Its other end is a child on node 3. */
 static int connection(const char *address)
 {
-	struct sockaddr_in at = {AF_INET, htons(PORT), {inet_addr(address)}};
-	int on = 1, child = !must(syscall(RFORK, 3), "rfork"), s = socket(AF_INET, SOCK_STREAM, 0);
+	struct addrinfo *at;
+	if (getaddrinfo(address, "9", &(struct addrinfo){AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, &at))
+		errx(1, "%s is no address", address);
+	int on = 1, child = !must(syscall(RFORK, 3), "rfork"), s = socket(at->ai_family, SOCK_STREAM, 0);
 	if (child) {
 		setsockopt(s, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-		must(bind(s, (void *)&at, sizeof at), "bind"), listen(s, 1), drain(accept(s, 0, 0));
+		must(bind(s, at->ai_addr, at->ai_addrlen), "bind"), listen(s, 1), partner(accept(s, 0, 0));
 	}
-	while (connect(s, (void *)&at, sizeof at))
+	while (connect(s, at->ai_addr, at->ai_addrlen))
 		usleep(10000);
 	return s;
 }
 
 static void before_and_after(const char *address)
 {
-	int ends[2] = {-1, -1};
-	if (is("tcp"))
-		ends[1] = connection(address);
-	if (is("pipe") && !pipe(ends) && !must(fork(), "fork"))
-		close(ends[1]), drain(ends[0]);
+	int ends[2] = {-1, -1}, own = !is("pipe-in");
+	if (strstr(what, "tcp"))
+		ends[own] = connection(address);
+	if (strstr(what, "pipe") && !pipe(ends) && !must(fork(), "fork"))
+		close(ends[own]), partner(ends[!own]);
 	pid_t child = must(fork(), "fork");
 	if (!child) {
-		close(ends[0]), printf("home %f\n", work(ends[1]));
+		close(ends[!own]), printf("home %f\n", work(ends[own]));
 		must(syscall(MIGRATE, 2), "migrate");
-		work(ends[1]), printf("away %f\n", work(ends[1])), exit(0);
+		work(ends[own]), printf("away %f\n", work(ends[own])), exit(0);
 	}
 	close(ends[0]), close(ends[1]), await(child);
 	while (wait(0) > 0)
@@ -199,17 +310,23 @@ int main(int argc, char **argv)
 		return 2;
 	setlinebuf(stdout), signal(SIGUSR1, note_complete);
 	what = argv[1], size = atol(argv[2]) * MEGA;
-	if (!(memory = malloc(size)))
-		err(1, "memory");
-	memset(memory, 1, size);
-	if (is("sleep"))
-		close(1), rest(0);
+	memory = memset(new_pages(size + 1, 0), 1, size);
+	pid_t child, other = is("crowd") ? crowd() : 0;
 	for (int i = atoi(argv[3]); i > 0; i--) {
-		pid_t child;
-		if (is("gap") || is("whole") || is("busy"))
+		if (is("gap") || is("whole") || is("busy") || is("real") || is("crowd") || is("stop"))
 			gap(argv[4]);
-		else if (is("rfork"))
-			rforks();
+		else if (is("rfork") || is("fork"))
+			forks();
+		else if (is("fault"))
+			faults();
+		else if (is("warm"))
+			warm(atol(argv[4]) / 8 * 9);
+		else if (is("write"))
+			work(0), printf("floor %f\n", work(0));
+		else if (is("read"))
+			partner(0);
+		else if (is("sleep"))
+			close(1), rest(0);
 		else if (!is("page"))
 			before_and_after(argv[4]);
 		else if ((child = must(fork(), "fork")))
@@ -217,4 +334,6 @@ int main(int argc, char **argv)
 		else
 			page(), exit(0);
 	}
+	if (other)
+		kill(other, SIGKILL), waitpid(other, 0, 0);
 }
