@@ -222,51 +222,8 @@ func (h *Host) runs(ctx context.Context, n id.Node) bool {
 	return runs
 }
 
-// awaitMembers waits until the other members are known, or this node has been without the cluster for fencedTime.
-func (h *Host) awaitMembers() error {
-	for {
-		h.mu.Lock()
-		joining, changed, left := h.joining, h.changed, fencedTime-time.Since(h.fenced)
-		h.mu.Unlock()
-		if !joining {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-time.After(left):
-			return errno.New(errno.Fenced, "", h.Self, "the node has not joined the cluster; see `ssi status`")
-		}
-	}
-}
-
 // All calls ask for all other nodes in parallel, and returns the answers by node. A node that dies meanwhile, or runs
 // no iod, is omitted. Any other missing answer is an error, even if this node is the one that is cut off.
 func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
-	incarnation := h.incarnation()
-	if err := h.awaitMembers(); err != nil {
-		return nil, err
-	}
-	others := h.Others()
-	values, errs := make([]T, len(others)), make([]error, len(others))
-	var wg sync.WaitGroup
-	for i, n := range others {
-		if i == len(others)-1 { // to wake another goroutine takes as long as the call
-			values[i], errs[i] = ask(n)
-		} else {
-			wg.Go(func() { values[i], errs[i] = ask(n) })
-		}
-	}
-	wg.Wait()
-	if incarnation != 0 && incarnation != h.incarnation() { // ErrGone would not mean that the others have died
-		return nil, errno.New(errno.Fenced, "", h.Self, "the node was declared dead during the request")
-	}
-	answers := map[id.Node]T{}
-	for i, n := range others {
-		if errs[i] == nil {
-			answers[n] = values[i]
-		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) {
-			errs[i] = nil
-		}
-	}
-	return answers, errors.Join(errs...)
+	return askEach(h, h.Others, ask)
 }
