@@ -16,6 +16,7 @@ import (
 	"ssi/ipc/dsm"
 	"ssi/ipc/fifo"
 	"ssi/ipc/mqueue"
+	"ssi/ipc/names"
 	"ssi/ipc/relay"
 	"ssi/ipc/shared"
 	"ssi/ipc/shm"
@@ -38,9 +39,11 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	}
 	inView := func(f func() error) error { return procfs.InView(h.Keep, f) }
 
-	objects, err := newObjects(h)
+	tables := names.NewService(h)
+	parts = append(parts, iod.Part{Name: "IPC names", Run: tables.Run})
+	objects, err := newObjects(h, tables)
 	add("shared memory and System V IPC", objects, err)
-	queues, err := mqueue.New(h)
+	queues, err := mqueue.New(h, tables)
 	add("POSIX message queues", []iod.Part{queues}, err)
 
 	links := relay.New(h, inView)
@@ -63,7 +66,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 }
 
 // newObjects makes the parts of System V and of shared memory. It must come first; see sysv.NewLauncher.
-func newObjects(h *iod.Host) ([]iod.Part, error) {
+func newObjects(h *iod.Host, tables *names.Service) ([]iod.Part, error) {
 	launcher, err := sysv.NewLauncher()
 	if err != nil {
 		return nil, err
@@ -74,12 +77,12 @@ func newObjects(h *iod.Host) ([]iod.Part, error) {
 		return nil, err
 	}
 	segments := shm.New(h, pages)
-	files := devshm.New(h, pages, func(ctx context.Context, f func() error) error {
+	files := devshm.New(h, tables, pages, func(ctx context.Context, f func() error) error {
 		return procfs.AwaitView(ctx, h.Keep, f)
 	})
 	parts := []iod.Part{{Name: "shared memory", Run: pages.Run, InUse: pages.InUse, Volatile: pages.Volatile},
 		{Name: "segments", Run: segments.Run, Volatile: segments.Volatile}, files.Part()}
-	objects, err := sysv.New(h, launcher, segments)
+	objects, err := sysv.New(h, tables, launcher, segments)
 	if err != nil {
 		launcher.Close()
 		return append(parts, iod.Missing(h, "System V IPC", err)), nil

@@ -14,7 +14,8 @@ import (
 
 // Services create names in the tmpfs without asking, and several nodes may have the same node-local name. For user
 // programs a name in the root is either shared or node-local: whichever comes second fails with ENOTUNIQ. Both
-// checks hold the claim of the name, so one of them sees the other's file.
+// checks hold the claim of the name, so one of them sees the other's file. A node-local name counts from its first
+// check, or from the moment when the index of package names has learned of it.
 
 // opLocalName is the Request for the mode of a node-local name in the root.
 const opLocalName = opShare + 16
@@ -29,12 +30,17 @@ type checked struct {
 	lives []context.Context
 }
 
-// askOthers sends a request that changes nothing to all other nodes.
-func (s *Server) askOthers(ctx context.Context, r *Request) (map[id.Node]*Reply, error) {
-	replies, err := iod.All(s.host, func(n id.Node) (*Reply, error) {
+// asker returns a function that sends a request that changes nothing to a node.
+func (s *Server) asker(ctx context.Context, r *Request) func(id.Node) (*Reply, error) {
+	return func(n id.Node) (*Reply, error) {
 		reply := &Reply{}
 		return reply, s.host.Call(ctx, n, methodDo, r, reply)
-	})
+	}
+}
+
+// askOthers sends such a request to all other nodes.
+func (s *Server) askOthers(ctx context.Context, r *Request) (map[id.Node]*Reply, error) {
+	replies, err := iod.All(s.host, s.asker(ctx, r))
 	if err != nil {
 		return nil, unix.EIO
 	}
@@ -43,13 +49,20 @@ func (s *Server) askOthers(ctx context.Context, r *Request) (map[id.Node]*Reply,
 
 // localElsewhere reports whether another node has a node-local file under a name, and whether a node runs an
 // earlier release, which does not tell.
-func (q request) localElsewhere(name string) (found, earlier bool, _ error) {
-	replies, err := q.s.askOthers(q.ctx, &Request{Op: uint32(opLocalName), Name: []byte(name)})
+func (q request) localElsewhere(c claimed) (found, earlier bool, _ error) {
+	if len(c.others) == 0 {
+		return false, false, nil
+	}
+	r := &Request{Op: uint32(opLocalName), Name: []byte(c.name)}
+	replies, err := iod.Among(q.s.host, c.others, q.s.asker(q.ctx, r))
+	if err != nil {
+		return false, false, unix.EIO
+	}
 	for _, reply := range replies {
 		earlier = earlier || errors.Is(reply.err(), unix.ESTALE)
 		found = found || reply.GetAttr() != nil
 	}
-	return found, earlier, err
+	return found, earlier, nil
 }
 
 // serveLocalName answers opLocalName.
@@ -62,12 +75,9 @@ func (s *Server) serveLocalName(name string) *Reply {
 	return &Reply{}
 }
 
-// checkShared fails if a name cannot be given to a shared file. The caller has claimed it.
-func (q request) checkShared(dir uint64, name string) error {
-	if dir != fuse.Root {
-		return nil
-	}
-	found, _, err := q.localElsewhere(name)
+// checkShared fails if a name cannot be given to a shared file.
+func (q request) checkShared(c claimed) error {
+	found, _, err := q.localElsewhere(c)
 	if found {
 		return unix.ENOTUNIQ
 	}
@@ -75,11 +85,11 @@ func (q request) checkShared(dir uint64, name string) error {
 }
 
 // checkNewName is checkShared for an existing file, which may be node-local.
-func (q request) checkNewName(node, dir uint64, name string) error {
-	if dir != fuse.Root || homeOf(node) == 0 && !q.s.tmpfs.hasMark(node) {
+func (q request) checkNewName(node uint64, c claimed) error {
+	if len(c.others) == 0 || homeOf(node) == 0 && !q.s.tmpfs.hasMark(node) {
 		return nil
 	}
-	return q.checkShared(dir, name)
+	return q.checkShared(c)
 }
 
 func (t *tmpfs) hasMark(node uint64) (has bool) {
@@ -120,15 +130,15 @@ func (q request) checkLocal(name string, a *Attr) error {
 		!slices.ContainsFunc(now.lives, func(l context.Context) bool { return !slices.Contains(last.lives, l) }) {
 		return nil
 	}
-	theirs, release, err := q.claim(fuse.Root, name)
+	c, err := q.claim(fuse.Root, name)
 	if err != nil {
 		return err
 	}
-	defer release()
-	if homeOf(theirs.GetNode()) != 0 {
+	defer c.release()
+	if homeOf(c.shared.GetNode()) != 0 {
 		return unix.ENOTUNIQ
 	}
-	if _, earlier, err := q.localElsewhere(name); err != nil || earlier && a.regular() {
+	if _, earlier, err := q.localElsewhere(c); err != nil || earlier && a.regular() {
 		return err
 	}
 	s.mu.Lock()

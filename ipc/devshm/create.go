@@ -57,15 +57,15 @@ func (q request) makeHere(r *Request) error {
 	if earlier, _, err := q.earlierOutcome(false); err != nil {
 		return err
 	} else if earlier == nil && q.Op != fuse.Tmpfile && (r.GetAttr().regular() || r.GetFlags() == createShared) {
-		existing, release, err := q.claim(q.Node, q.Name)
+		newName, err := q.claim(q.Node, q.Name)
 		if err != nil {
 			return err
 		}
-		defer release()
-		if existing != nil {
+		defer newName.release()
+		if newName.shared != nil {
 			return unix.EEXIST
 		}
-		if err := q.checkShared(q.Node, q.Name); err != nil {
+		if err := q.checkShared(newName); err != nil {
 			return err
 		}
 	}

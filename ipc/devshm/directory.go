@@ -46,22 +46,39 @@ func (q request) find(dir uint64, name string) (*Attr, error) {
 	}
 }
 
-// claim is names.Table.Claim for a name of any directory. It returns the shared file of that name, if any.
-func (q request) claim(dir uint64, name string) (shared *Attr, release func(), err error) {
+// claimed is a name that this node has claimed.
+type claimed struct {
+	name    string
+	shared  *Attr     // the shared file of that name, if any
+	others  []id.Node // the nodes that may have a node-local one
+	release func()
+}
+
+// claim is names.Table.Claim for a name of any directory.
+func (q request) claim(dir uint64, name string) (claimed, error) {
 	if dir != fuse.Root {
-		return nil, func() {}, nil
+		return claimed{name: name, release: func() {}}, nil
 	}
 	q.Detach()
 	end := q.s.beginClaim()
 	found, unclaim, err := q.s.names.Claim(q.ctx, name)
 	if err != nil {
 		end()
-		return nil, nil, unix.EIO
+		return claimed{}, unix.EIO
 	}
-	if shared = q.s.elsewhere(found); found.Node == q.s.host.Self {
-		shared = &Attr{} // at this node
+	c := claimed{name, q.s.elsewhere(found), found.Asked, func() { unclaim(); end() }}
+	if found.Node == q.s.host.Self {
+		c.shared = &Attr{} // at this node
 	}
-	return shared, func() { unclaim(); end() }, nil
+	return c, nil
+}
+
+// gave must follow an attempt to give a name to a file of a home node (0 for this one).
+func (q request) gave(dir uint64, name string, home id.Node) error {
+	if dir == fuse.Root && q.s.names.Gave(q.ctx, name, cmp.Or(home, q.s.host.Self)) != nil {
+		return unix.EIO
+	}
+	return nil
 }
 
 func (q request) lookup() error {
@@ -70,7 +87,7 @@ func (q request) lookup() error {
 		return nil
 	}
 	a, err := q.find(q.Node, q.Name)
-	// A missing name has needed all nodes anyway. Checking now spares the lookups of a file that is created next.
+	// Checking a missing name spares the lookups of a file that is created next.
 	if q.Node == fuse.Root && (err == nil || errors.Is(err, unix.ENOENT)) {
 		err = cmp.Or(q.checkUnique(q.Name), err)
 	}
@@ -142,7 +159,9 @@ func (q request) rename() error {
 	if earlier, home, err := q.earlierOutcome(to.Node == fuse.Root || homeOf(to.Node) != 0); err != nil {
 		return err
 	} else if earlier != nil {
-		q.s.names.Moved(q.Name2)
+		if err := q.gave(to.Node, q.Name2, home); err != nil {
+			return err
+		}
 		replaced := earlier.GetReplaced()
 		if replaced != 0 && !q.s.repeatable(q.ctx, homeOf(replaced), &Request{Only: replaced}) {
 			return unix.EIO
@@ -158,11 +177,12 @@ func (q request) rename() error {
 	if to.Node != fuse.Root && homeOf(to.Node) != home {
 		return unix.EXDEV
 	}
-	replaced, release, err := q.claim(to.Node, q.Name2)
+	newName, err := q.claim(to.Node, q.Name2)
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer newName.release()
+	replaced := newName.shared
 	if to.Node == fuse.Root && homeOf(replaced.GetNode()) == 0 {
 		replaced, _ = q.s.tmpfs.lookup(to.Node, q.Name2)
 	}
@@ -174,7 +194,7 @@ func (q request) rename() error {
 		replaced = nil
 	}
 	if err := cmp.Or(q.checkReplace(moved, replaced), q.checkRemovable(replaced),
-		q.checkNewName(moved.GetNode(), to.Node, q.Name2)); err != nil {
+		q.checkNewName(moved.GetNode(), newName)); err != nil {
 		return err
 	}
 	if q.origin != nil {
@@ -182,8 +202,8 @@ func (q request) rename() error {
 	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
 		Name2: []byte(q.Name2), Flags: to.Flags, Origin: q.origin, Replaced: q.s.global(replaced.GetNode())})
-	if to.Node == fuse.Root && (home != 0 || replaced != nil) {
-		q.s.names.Moved(q.Name2)
+	if home != 0 || replaced != nil {
+		err = cmp.Or(err, q.gave(to.Node, q.Name2, home))
 	}
 	if err != nil {
 		return err
@@ -245,26 +265,26 @@ func (q request) link() error {
 		return err
 	} else if earlier != nil {
 		a, err := q.stat(node)
-		if err == nil {
+		if err = cmp.Or(err, q.gave(q.Node, q.Name, homeOf(node))); err == nil {
 			q.Entry(q.s.entry(a))
 		}
 		return err
 	}
-	existing, release, err := q.claim(q.Node, q.Name)
+	newName, err := q.claim(q.Node, q.Name)
 	if err != nil {
 		return err
 	}
-	defer release()
-	if existing != nil || q.Node == fuse.Root && q.s.tmpfs.nodeNamed(q.Node, q.Name) != 0 {
+	defer newName.release()
+	if newName.shared != nil || q.Node == fuse.Root && q.s.tmpfs.nodeNamed(q.Node, q.Name) != 0 {
 		return unix.EEXIST
 	}
-	if err := q.checkNewName(node, q.Node, q.Name); err != nil {
+	if err := q.checkNewName(node, newName); err != nil {
 		return err
 	}
 	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name),
 		Origin: q.origin})
 	if homeOf(node) != 0 {
-		q.s.names.Moved(q.Name)
+		err = cmp.Or(err, q.gave(q.Node, q.Name, homeOf(node)))
 	}
 	if err == nil {
 		q.Entry(q.s.entry(reply.GetAttr()))

@@ -20,8 +20,8 @@
 // # Goroutines and locks
 //
 // Run has one goroutine that reads and answers kernel requests; a new goroutine replaces it when it must wait for
-// another node. One goroutine each invalidates dentries, looks up moved directories, removes replaced files, follows
-// the lease, releases dsm objects and expires locks. One answers fanotify(7) events with up to maxGuarded helpers.
+// another node. One goroutine each invalidates dentries, looks up moved directories, removes replaced files,
+// releases dsm objects and expires locks. One answers fanotify(7) events with up to maxGuarded helpers.
 //
 // file.solo is acquired first. Server.sharing and Server.appending are acquired before the lock of package dsm.
 // replacements.mu is acquired before tmpfs.creating. All four are acquired before outcomeTable.mu. That, lockTable.mu

@@ -21,7 +21,7 @@ import (
 // maxTold is how many files are remembered of which other nodes were told; the rest is searched for.
 const maxTold = 1 << 16
 
-// has is for names.New.
+// has is names.Source.Local.
 func (s *Server) has(name string) ([]byte, bool) {
 	if s.absent() || !plain(name) {
 		return nil, false
@@ -192,6 +192,13 @@ func (s *Server) serveNameChange(ctx context.Context, from id.Node, r *Request) 
 		if a, local, err = s.tmpfs.classify(r.GetNode(), name); local || err != nil {
 			return failure(cmp.Or[error](err, unix.ENOENT))
 		}
+	}
+	if op != fuse.Unlink && r.GetNode2() == fuse.Root {
+		release, err := s.names.Receive(ctx, string(r.GetName2()))
+		if err != nil {
+			return failure(unix.EIO)
+		}
+		defer release()
 	}
 	if r.GetNode() == fuse.Root {
 		s.names.Moved(name) // the caller may have given the name to another node's file

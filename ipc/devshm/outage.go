@@ -10,26 +10,20 @@ import (
 	"ssi/internal/fuse"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
-	"ssi/internal/sys"
 )
 
 // killPoll is the interval at which the caller of a slow request is checked for SIGKILL.
 const killPoll = 250 * time.Millisecond
 
-// leased reports whether this node is sure, by its own clock, that it has not been declared dead.
-func (s *Server) leased() bool {
-	return sys.Boottime() < time.Duration(s.lease.Load()) && s.host.Serves()
-}
-
 // awaitLease delays a Lookup for as long as other nodes may be reusing the names of this node. Every use of a name
 // starts with one. A node that has never joined has no shared names.
 func (q request) awaitLease() error {
-	if q.Op != fuse.Lookup || q.s.leased() || !q.s.adopted && q.s.host.Epoch() == 0 {
+	if q.Op != fuse.Lookup || q.s.tables.Leased() || !q.s.adopted && q.s.host.Epoch() == 0 {
 		return nil
 	}
 	q.Detach()
 	for range retry.Until(q.ctx, time.Millisecond, 100*time.Millisecond) {
-		if q.s.leased() {
+		if q.s.tables.Leased() {
 			return nil
 		} else if q.s.host.Abandoned(q.ctx) {
 			break

@@ -38,6 +38,7 @@ type Server struct {
 	host    *iod.Host
 	inView  func(context.Context, func() error) error
 	conn    *fuse.Conn
+	tables  *names.Service
 	names   *names.Table
 	renames *names.Table // has no names, so that a claim is a lock
 	pages   *dsm.Service
@@ -60,7 +61,6 @@ type Server struct {
 	duplicates   duplicates
 	replacements replacements
 	remoteWaits  rate.Quota
-	lease        atomic.Int64 // the end of the membership lease, a sys.Boottime
 
 	locks   *lockTable // nil if there are no cluster-wide locks
 	owners  lockOwners
@@ -91,8 +91,9 @@ type Server struct {
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
 // users, when there is one. A kernel or a /dev/shm that cannot do it is no error: that is this node's own then.
-func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() error) error) *Server {
-	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
+func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
+	inView func(context.Context, func() error) error) *Server {
+	s := &Server{host: h, tables: tables, pages: pages, inView: inView, life: rand.Uint64() << 32,
 		changed: make(chan dentry, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
 		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}, checked: map[string]checked{},
@@ -106,9 +107,13 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 		s.noGuard = err
 		s.end(err)
 	}
-	s.names = names.New(h, "devshm", s.has)
-	s.names.Settle = func(ctx context.Context) error { return s.replacements.await(ctx, func() {}) }
-	s.renames = names.New(h, "devshm-rename", func(string) ([]byte, bool) { return nil, false })
+	source := names.Source{Local: s.has, Moves: true,
+		Settle: func(ctx context.Context) error { return s.replacements.await(ctx, func() {}) }}
+	if !s.absent() {
+		source.Dir = pathOf(s.tmpfs.root)
+	}
+	s.names = tables.Table("devshm", source)
+	s.renames = tables.Table("devshm-rename", names.Source{Local: func(string) ([]byte, bool) { return nil, false }})
 	h.HandleOnce(s.serves, methodDo, s.unlessStopping(ics.Unary(s.serve)))
 	h.Transport.Handle(methodOpen, s.unlessStopping(ics.Unary(s.openHere)))
 	h.HandleWaiting(call.MmapX64, s.mmap)
@@ -231,7 +236,6 @@ func (s *Server) run(ctx context.Context) error {
 	wg.Go(func() { s.serveGuard(ctx) })
 	wg.Go(func() { s.sweep(ctx) })
 	wg.Go(func() { s.expireLocks(ctx) })
-	wg.Go(func() { s.host.FollowLease(ctx, func(until time.Duration) { s.lease.Store(int64(until)) }) })
 	wg.Go(func() { s.removeReplaced(ctx) })
 	wg.Go(func() { s.followMoves(ctx) })
 	wg.Go(s.forgetNames)

@@ -1,7 +1,6 @@
 package mqueue
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -53,7 +52,7 @@ type Queues struct {
 }
 
 // New makes the part of the role. It does nothing where the kernel has no such queues.
-func New(h *iod.Host) (iod.Part, error) {
+func New(h *iod.Host, tables *names.Service) (iod.Part, error) {
 	q := &Queues{host: h, ready: make(chan struct{}), mirrors: map[string]*mirror{}, byInode: map[uint64]*mirror{},
 		followed: map[id.Node]context.Context{}}
 	var st unix.Stat_t
@@ -62,15 +61,15 @@ func New(h *iod.Host) (iod.Part, error) {
 		q.home, err = newHome(h.Life)
 	}
 	if errors.Is(err, unix.ENODEV) {
-		names.New(h, "mqueue", func(string) ([]byte, bool) { return nil, false })
+		tables.Table("mqueue", names.Source{Local: func(string) ([]byte, bool) { return nil, false }})
 		return iod.Part{}, nil
 	} else if err != nil {
 		return iod.Part{}, fmt.Errorf("message queues: %w", err)
 	}
-	q.names = names.New(h, "mqueue", func(name string) ([]byte, bool) {
+	q.names = tables.Table("mqueue", names.Source{Dir: ownPath(q.home.dir), Local: func(name string) ([]byte, bool) {
 		inode, ok := q.home.inodeOf(name)
 		return binary.AppendUvarint(nil, inode), ok
-	})
+	}})
 	q.handle()
 	return iod.Part{Name: "message queues", Run: q.run}, nil
 }
@@ -171,21 +170,12 @@ func (q *Queues) inherit(ctx context.Context) error {
 
 // hear pokes the mirrors that are closed, until the inotify is.
 func (q *Queues) hear(closes *os.File) {
-	for b := make([]byte, 4096); ; {
-		n, err := closes.Read(b)
-		if err != nil {
-			return
+	for _, name := range names.Events(closes) {
+		q.mu.Lock()
+		if m := q.mirrors[name[strings.LastIndexByte(name, '.')+1:]]; m != nil {
+			m.poke()
 		}
-		for events := b[:n]; len(events) >= unix.SizeofInotifyEvent; {
-			end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(events[12:]))
-			name := string(bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00"))
-			q.mu.Lock()
-			if m := q.mirrors[name[strings.LastIndexByte(name, '.')+1:]]; m != nil {
-				m.poke()
-			}
-			q.mu.Unlock()
-			events = events[end:]
-		}
+		q.mu.Unlock()
 	}
 }
 

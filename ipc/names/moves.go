@@ -1,29 +1,102 @@
 package names
 
 import (
+	"context"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
+	"maps"
 	"math/rand/v2"
+
+	"ssi/cluster/iod"
+	"ssi/internal/errno"
+	"ssi/internal/id"
 )
 
 // Nodes answer at different times, so a name that moves between them can be missing from all answers. A negative
-// answer therefore carries a version, and a query is repeated until no version has changed since the previous one.
+// answer therefore carries a version, and a lookup is repeated until each version was known before it began.
 
 // buckets is the number of versions per node. A name that moves often delays only the names in its bucket.
 const buckets = 64
 
 func bucketOf(name string) uint32 { return crc32.ChecksumIEEE([]byte(name)) % buckets }
 
-// Moved makes the queries for a name that are in progress start again. Call it after another node has received the
+func newVersion() string { return string(binary.BigEndian.AppendUint64(nil, rand.Uint64())) }
+
+// Moved makes the lookups of a name that are in progress start again. Call it after another node has received the
 // name, and before this node removes its own or releases its claim.
 func (t *Table) Moved(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.versions[bucketOf(name)] = string(binary.BigEndian.AppendUint64(nil, rand.Uint64()))
+	t.versions[bucketOf(name)] = newVersion()
+}
+
+// Receive must be called before this node creates a name that another node has claimed. release follows the creation.
+func (t *Table) Receive(ctx context.Context, name string) (release func(), err error) {
+	release = t.hold(name)
+	err = t.inOneView(ctx, func(v iod.View) error {
+		members, indexed, err := t.candidates(ctx, v, name, true)
+		if err == nil && !indexed { // the queries tell the others not to rely on an index
+			_, err = t.query(ctx, v, members, &Query{Name: []byte(name)})
+		}
+		return err
+	})
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// Gave is Moved for a node that has claimed a name and had node home create it. An earlier release does not call
+// Receive, so Gave then makes the index list that node again.
+func (t *Table) Gave(ctx context.Context, name string, home id.Node) error {
+	defer t.Moved(name)
+	if t.record == nil || home == t.self {
+		return nil
+	}
+	return t.inOneView(ctx, func(v iod.View) error {
+		var answer Answer
+		err := t.call(ctx, home, t.method, &Query{Name: []byte(name), Indexed: true}, &answer)
+		if err == nil && !answer.GetIndexed() {
+			_, err = t.askIndex(ctx, v, &Request{Relist: uint32(home)})
+		}
+		if errors.Is(err, iod.ErrGone) || errno.Is(err, errno.NotFound) {
+			return nil
+		}
+		return err
+	})
 }
 
 func (t *Table) version(name string) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.versions[bucketOf(name)]
+}
+
+// knownVersions returns the last versions of a name's bucket on other nodes. The map does not change.
+func (t *Table) knownVersions(name string) map[id.Node]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.seen[bucketOf(name)]
+}
+
+// noteVersions records the versions in negative answers, and reports whether all are those in known.
+func (t *Table) noteVersions(name string, known map[id.Node]string, answers map[id.Node]*Answer) (same bool) {
+	changed := map[id.Node]string{}
+	for n, a := range answers {
+		if value := a.GetValue(); len(value) > 0 && string(value[1:]) != known[n] {
+			changed[n] = string(value[1:])
+		}
+	}
+	if len(changed) == 0 {
+		return true
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := map[id.Node]string{}
+	maps.Copy(now, t.seen[bucketOf(name)])
+	maps.Copy(now, changed)
+	t.seen[bucketOf(name)] = now
+	return false
 }

@@ -1,23 +1,11 @@
-// Package names finds the node that owns an IPC name, and ensures that only one node at a time creates a new name.
-//
-// The kernels' tables are the only record: a lookup asks every node whether it has the name. No state needs to survive
-// a daemon restart, and a dead node's names disappear with it. To create a name, a node first starts reporting its
-// intent in replies, and then queries the other nodes. If two nodes see each other's intent, the higher-numbered node
-// backs off (Dekker's algorithm).
-//
-// Looking up a non-local name costs one call to every other node, in parallel, and more if the name is missing and
-// names have moved (moves.go). These calls are the only goroutines.
-//
-// Table.mu is a leaf lock. The package must never assume that an unresponsive node does not have the name.
 package names
 
 import (
 	"context"
-	"maps"
+	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
@@ -26,130 +14,233 @@ import (
 	"ssi/internal/retry"
 )
 
-// The first byte of an answer. The value of the name follows if the node has it, and otherwise a version.
+// The first byte of Answer.Value.
 const (
 	lacks = iota
 	has
 	makes
 )
 
-// Table is the names of one kind.
-type Table struct {
-	// Settle, if set, is called before an answer is sent to another node, and may delay or fail it.
+// Source gives a Table the names of this node.
+type Source struct {
+	// Local returns the value of a name if other nodes can use it.
+	Local func(name string) (value []byte, ok bool)
+	// List, if set, returns the names for which Local succeeds. While it fails, every lookup queries this node.
+	List func() ([]string, error)
+	// Dir, if set, replaces List. It is a directory in which any program can create names without a claim. This node
+	// becomes a candidate for each of them shortly afterwards, whatever Local says.
+	Dir string
+	// Moves says that the table's users call Moved or Gave.
+	Moves bool
+	// Settle, if set, is called before another node learns of a name or its absence, and may delay or fail that.
 	Settle func(context.Context) error
-
-	host   *iod.Host
-	method string
-	local  func(name string) (value []byte, ok bool)
-
-	mu       sync.Mutex
-	claims   map[string]*claim
-	versions [buckets]string             // this node's; see Moved
-	seen     [buckets]map[id.Node]string // those of other nodes, from the last query; the maps do not change
 }
 
-// claim is this node's wish to make a name.
+// Table is the names of one kind.
+type Table struct {
+	self   id.Node
+	net    network
+	method string
+	source Source
+
+	server          atomic.Pointer[indexServer] // nil unless this node has an index
+	changed, urgent chan struct{}               // of capacity 1; they wake maintain
+
+	mu       sync.Mutex
+	record   *record // nil if the table uses no index
+	claims   map[string]*claim
+	versions [buckets]string             // this node's; see Moved
+	seen     [buckets]map[id.Node]string // those of other nodes; the maps do not change
+}
+
+// claim is this node's intent to create a name.
 type claim struct {
 	told bool          // other nodes hear of it
 	over chan struct{} // closed at its end
 }
 
-// Found is where a name is, and what that node tells of it. Node is 0 if it is nowhere.
+// Found is the result of a lookup.
 type Found struct {
-	Node  id.Node
-	Value []byte
+	Node  id.Node // that has the name, or 0
+	Value []byte  // from its Source.Local
+	// Asked has the other nodes that may have the name in Source.Dir. It is empty if Node is this node.
+	Asked []id.Node
+
+	others int // the number of other members
 }
 
-// New answers other nodes for a kind of names. local looks whether this node has one.
-func New(h *iod.Host, kind string, local func(name string) (value []byte, ok bool)) *Table {
-	t := &Table{host: h, method: "ssi.ipc.Names/" + kind, local: local, claims: map[string]*claim{}}
-	h.Transport.Handle(t.method, ics.Unary(t.serve))
+// newTable makes a table and serves the other nodes. It uses an index if r is not nil.
+func newTable(self id.Node, net network, kind string, source Source, r *record) *Table {
+	t := &Table{self: self, net: net, method: "ssi.ipc.Names/" + kind, source: source, record: r,
+		claims: map[string]*claim{}, changed: make(chan struct{}, 1), urgent: make(chan struct{}, 1)}
+	if source.Moves { // a restart must not bring back the versions from before a move
+		first := newVersion()
+		for i := range t.versions {
+			t.versions[i] = first
+		}
+	}
+	net.Handle(t.method, ics.Unary(t.serve))
+	if r != nil {
+		net.Handle(t.method+listSuffix, ics.Unary(t.serveListing))
+		net.Handle(t.method+indexSuffix, ics.Unary(func(ctx context.Context, r *Request) (*Candidates, error) {
+			return t.serveIndex(ctx, net.Caller(ctx).Node, r)
+		}))
+	}
 	return t
 }
 
-func (t *Table) serve(ctx context.Context, name *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
-	answer, err := t.answer(ctx, name)
-	if err == nil && t.Settle != nil {
-		err = t.Settle(ctx)
+// serve answers another node's query.
+func (t *Table) serve(ctx context.Context, q *Query) (*Answer, error) {
+	from, name, answer := t.net.Caller(ctx), string(q.GetName()), &Answer{Value: []byte{lacks}}
+	if err := t.awaitsEpoch(from.Epoch); err != nil { // this node's lookups would not yet find the caller's names
+		return nil, err
 	}
-	return answer, err
+	t.withRecord(func(r *record) {
+		if answer.Indexed = r.vouches(from.Epoch); !q.GetIndexed() {
+			r.doubt(from.Node)
+		}
+	})
+	t.mu.Lock() // before Local: a claim ends after the name is made
+	if c := t.claims[name]; c != nil && c.told {
+		answer.Value[0] = makes
+	}
+	t.mu.Unlock()
+	if value, ok := t.source.Local(name); ok {
+		answer.Value = append([]byte{has}, value...)
+	} else {
+		answer.Value = append(answer.Value, t.version(name)...) // last: it changes before the name goes
+	}
+	return answer, t.settle(ctx)
 }
 
-func (t *Table) answer(_ context.Context, name *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
-	t.mu.Lock() // first: a claim ends after the name is made
-	c := t.claims[string(name.GetValue())]
-	making := c != nil && c.told
-	t.mu.Unlock()
-	if value, ok := t.local(string(name.GetValue())); ok {
-		return wrapperspb.Bytes(append([]byte{has}, value...)), nil
+func (t *Table) settle(ctx context.Context) error {
+	if t.source.Settle == nil {
+		return nil
 	}
-	answer := append([]byte{lacks}, t.version(string(name.GetValue()))...) // last: it changes before the name goes
-	if making {
-		answer[0] = makes
-	}
-	return wrapperspb.Bytes(answer), nil
+	return t.source.Settle(ctx)
 }
 
 // Find looks for a name, on this node first.
 func (t *Table) Find(ctx context.Context, name string) (Found, error) {
-	found, _, err := t.ask(ctx, name)
+	found, _, err := t.lookUp(ctx, name, func(v iod.View) ([]iod.Member, bool, error) {
+		return t.candidates(ctx, v, name, false)
+	})
 	return found, err
 }
 
-// ask is Find, and the least other node that wants to make the name, or 0.
-func (t *Table) ask(ctx context.Context, name string) (found Found, rival id.Node, err error) {
-	seen := &t.seen[bucketOf(name)]
-	t.mu.Lock()
-	before := *seen
-	t.mu.Unlock()
-	for {
-		now := map[id.Node]string{}
-		if found, rival, err = t.query(ctx, name, now); err != nil || found.Node != 0 || maps.Equal(before, now) {
-			return found, rival, err
+// Search is like Find, but queries every node before it reports a name as missing. So it also finds a name that has
+// just been created in Source.Dir without a claim.
+func (t *Table) Search(ctx context.Context, name string) (Found, error) {
+	found, err := t.Find(ctx, name)
+	if err == nil && found.Node == 0 && len(found.Asked) < found.others {
+		found, _, err = t.lookUp(ctx, name, func(v iod.View) ([]iod.Member, bool, error) {
+			return t.others(v), true, nil
+		})
+	}
+	return found, err
+}
+
+// inOneView repeats f while it returns errViewChanged. It fails if this node is declared dead meanwhile, because all
+// other nodes then seem to be gone.
+func (t *Table) inOneView(ctx context.Context, f func(iod.View) error) error {
+	for _, before := t.net.Current(); ; {
+		v, err := t.net.View(ctx)
+		if err != nil {
+			return err
 		}
-		t.mu.Lock()
-		*seen, before = now, now
-		t.mu.Unlock()
+		err = f(v)
+		if _, now := t.net.Current(); now != v.Own || before != 0 && now != before {
+			return errno.New(errno.Fenced, "", t.self, "the node was declared dead during the request")
+		} else if !errors.Is(err, errViewChanged) {
+			return err
+		}
 	}
 }
 
-// query is one round of ask. It stores the versions of the negative answers.
-func (t *Table) query(ctx context.Context, name string,
-	versions map[id.Node]string) (found Found, rival id.Node, err error) {
-	if value, ok := t.local(name); ok {
-		return Found{t.host.Self, value}, 0, nil
+// lookUp queries the members that choose returns. rival is the lowest of them that claims a missing name, or 0.
+func (t *Table) lookUp(ctx context.Context, name string,
+	choose func(iod.View) (_ []iod.Member, indexed bool, _ error)) (found Found, rival id.Node, err error) {
+	here := func() bool {
+		value, ok := t.source.Local(name)
+		if ok {
+			found = Found{Node: t.self, Value: value}
+		}
+		return ok
 	}
-	answers, err := iod.All(t.host, func(n id.Node) ([]byte, error) {
-		var answer wrapperspb.BytesValue
-		err := t.host.Call(ctx, n, t.method, wrapperspb.Bytes([]byte(name)), &answer)
+	if here() {
+		return found, 0, nil
+	}
+	err = t.inOneView(ctx, func(v iod.View) error {
+		for {
+			own, known := t.version(name), t.knownVersions(name)
+			members, indexed, err := choose(v)
+			if err != nil {
+				return err
+			}
+			answers, err := t.query(ctx, v, members, &Query{Name: []byte(name), Indexed: indexed})
+			found, rival = evaluate(answers)
+			found.Asked, found.others = nodesOf(members), len(v.Members)-1
+			switch {
+			case found.Node != 0 || t.source.Moves && here():
+				return nil
+			case !t.isCurrent(v):
+				return errViewChanged
+			case err != nil || t.noteVersions(name, known, answers) && own == t.version(name):
+				return err
+			}
+		}
+	})
+	if err != nil {
+		return Found{}, 0, err
+	}
+	return found, rival, nil
+}
+
+// query sends a query to some members of v.
+func (t *Table) query(ctx context.Context, v iod.View, members []iod.Member, q *Query) (map[id.Node]*Answer, error) {
+	began := t.tick()
+	answers, err := iod.Each(nodesOf(members), func(n id.Node) (*Answer, error) {
+		answer := &Answer{}
+		err := t.call(ctx, n, t.method, q, answer)
 		if errno.Is(err, errno.NotFound) { // it has no names of this kind
 			err = nil
 		}
-		return answer.GetValue(), err
+		return answer, err
 	})
-	for n, answer := range answers {
-		if len(answer) > 1 && answer[0] != has {
-			versions[n] = string(answer[1:])
+	t.withRecord(func(r *record) {
+		for _, m := range members {
+			if answers[m.Node].GetIndexed() {
+				r.trust(v, m, began)
+			}
 		}
-		switch {
-		case len(answer) == 0:
-		case answer[0] == has && (found.Node == 0 || n < found.Node):
-			found, err = Found{n, answer[1:]}, nil
-		case answer[0] == makes && (rival == 0 || n < rival):
+	})
+	return answers, err
+}
+
+// evaluate returns the lowest node that has a name, and the lowest that claims it.
+func evaluate(answers map[id.Node]*Answer) (found Found, rival id.Node) {
+	for n, answer := range answers {
+		switch value := answer.GetValue(); {
+		case len(value) == 0:
+		case value[0] == has && (found.Node == 0 || n < found.Node):
+			found = Found{Node: n, Value: value[1:]}
+		case value[0] == makes && (rival == 0 || n < rival):
 			rival = n
 		}
 	}
-	return found, rival, err
+	return found, rival
 }
 
-// Claim is Find for who makes the name if it is nowhere. Without an error nobody else, on any node, is told that it
-// is nowhere until release is called.
+// Claim is Find for a caller that creates the name if it is missing. Unless it fails, no other Claim on any node
+// reports the name as missing until release is called.
 func (t *Table) Claim(ctx context.Context, name string) (found Found, release func(), err error) {
 	c, err := t.begin(ctx, name)
 	if err != nil {
 		return found, nil, err
 	}
+	unhold := t.hold(name)
 	release = func() {
+		unhold()
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		delete(t.claims, name)
@@ -158,13 +249,15 @@ func (t *Table) Claim(ctx context.Context, name string) (found Found, release fu
 	for range retry.Until(ctx, 100*time.Microsecond, 20*time.Millisecond) {
 		t.tell(c, true)
 		var rival id.Node
-		if found, rival, err = t.ask(ctx, name); err != nil {
+		if found, rival, err = t.lookUp(ctx, name, func(v iod.View) ([]iod.Member, bool, error) {
+			return t.candidates(ctx, v, name, true)
+		}); err != nil {
 			break
 		}
 		if found.Node != 0 || rival == 0 {
 			return found, release, nil
 		}
-		t.tell(c, t.host.Self < rival)
+		t.tell(c, t.self < rival)
 	}
 	release()
 	if err == nil {
@@ -188,8 +281,8 @@ func (t *Table) begin(ctx context.Context, name string) (*claim, error) {
 		select {
 		case <-c.over:
 		case <-time.After(time.Second):
-			if t.host.Abandoned(ctx) {
-				return nil, errno.New(errno.Fenced, "", t.host.Self, "the node has lost contact with the cluster")
+			if t.net.Abandoned(ctx) {
+				return nil, errno.New(errno.Fenced, "", t.self, "the node has lost contact with the cluster")
 			}
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)

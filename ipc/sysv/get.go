@@ -1,7 +1,6 @@
 package sysv
 
 import (
-	"bytes"
 	"context"
 	"os"
 	"strconv"
@@ -85,15 +84,12 @@ func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
 	const turns, indexBits = 1 << 9, 15
 	k.made++
 	next := uint32(s.host.Self)<<call.HomeShift | k.made%turns<<indexBits | k.made/turns%turns
-	path := "/proc/sys/kernel/" + k.name + "_next_id"
-	taken := func() bool {
-		now, err := os.ReadFile(path)
-		return err != nil || bytes.HasPrefix(now, []byte("-"))
-	}
-	if !taken() { // root has chosen one, as criu(8) does
+	taken := func() bool { return k.nextID() < 0 }
+	if !taken() { // root has chosen one, as criu(8) does, or the previous daemon has
+		c.ContinueUntil(ctx, gate.NoLimit, taken) // the claim of a key must outlast its creation
 		return
 	}
-	if err := os.WriteFile(path, strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
+	if err := os.WriteFile(k.nextIDPath(), strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
 		s.host.Log.Warn("a new System V object will be local to this node", "op", k.name+"get", "err", err)
 		return
 	}

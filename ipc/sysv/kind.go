@@ -1,13 +1,16 @@
 package sysv
 
 import (
+	"bytes"
 	"encoding/binary"
+	"errors"
 	"math/rand/v2"
+	"os"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cluster/iod"
 	"ssi/internal/call"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
 )
@@ -61,20 +64,50 @@ func (s *Service) kindOf(nr int) *kind {
 	return s.kinds[place]
 }
 
-func newKinds(h *iod.Host) (kinds [3]*kind) {
+func newKinds(self id.Node, tables *names.Service) (kinds [3]*kind) {
 	for i, l := range layouts() {
 		// From anywhere: identifiers of this node's last boot may be around.
 		k := &kind{layout: l, turn: make(chan struct{}, 1), made: rand.Uint32()}
-		k.keys = names.New(h, l.name, func(name string) ([]byte, bool) {
-			if len(name) != len(keyName(0)) {
-				return nil, false
-			}
-			identifier, ok := l.find(int32(binary.BigEndian.Uint32([]byte(name))))
-			return nil, ok && call.Home(identifier) == h.Self
-		})
+		inherited := l.nextID()
+		k.keys = tables.Table(l.name, names.Source{
+			Local: func(name string) ([]byte, bool) {
+				if len(name) != len(keyName(0)) {
+					return nil, false
+				}
+				identifier, ok := l.find(int32(binary.BigEndian.Uint32([]byte(name))))
+				return nil, ok && call.Home(identifier) == self
+			},
+			List: func() ([]string, error) {
+				if inherited >= 0 && l.nextID() == inherited {
+					return nil, errors.New("a call that the previous daemon has continued may still create a key")
+				}
+				return l.keysOf(self)
+			}})
 		kinds[i] = k
 	}
 	return kinds
+}
+
+func (l layout) nextIDPath() string { return "/proc/sys/kernel/" + l.name + "_next_id" }
+
+// nextID returns the identifier that was chosen for the next object, or -1.
+func (l layout) nextID() int64 {
+	text, err := os.ReadFile(l.nextIDPath())
+	if err != nil {
+		return -1
+	}
+	return column(text, 0)
+}
+
+// keysOf returns the names of the keys in this kernel whose objects have a home node.
+func (l layout) keysOf(home id.Node) (keys []string, _ error) {
+	text, err := os.ReadFile("/proc/sysvipc/" + l.name)
+	for line := range bytes.Lines(text) {
+		if key := int32(column(line, 0)); key != unix.IPC_PRIVATE && call.Home(int32(column(line, columnID))) == home {
+			keys = append(keys, keyName(key))
+		}
+	}
+	return keys, err
 }
 
 func keyName(key int32) string { return string(binary.BigEndian.AppendUint32(nil, uint32(key))) }

@@ -11,6 +11,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/api"
 	"ssi/internal/retry"
+	"ssi/ipc/names"
 )
 
 // The methods of sysv.proto.
@@ -51,8 +52,8 @@ type Service struct {
 }
 
 // New takes the calls of System V, but for shmat(2) and shmdt(2). Run closes the launcher.
-func New(h *iod.Host, launcher *Launcher, segments Segments) (s *Service, err error) {
-	s = &Service{host: h, kinds: newKinds(h), segments: segments, guests: guests{all: map[int32]*guest{}}}
+func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segments) (s *Service, err error) {
+	s = &Service{host: h, kinds: newKinds(h.Self, tables), segments: segments, guests: guests{all: map[int32]*guest{}}}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.deputies.last = &s.last
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())

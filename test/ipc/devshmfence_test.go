@@ -50,7 +50,8 @@ m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[0] 
 	c.WaitMatch(3, "localview ls /run/ssi/lock-claims | wc -l", "^0")
 	c.Expect(nil, "for n in 1 2 3; do onnode $n cat /dev/shm/lock 2>&1; done; flock /dev/shm/link true 2>&1; true",
 		"^(.*not unique.*\n){3}.*No locks available\n$")
-	c.Expect(nil, `cd /dev/shm; flock remote onnode 3 localview mv /dev/shm/lock /dev/shm/saved
-for n in 1 2 3; do onnode $n cat saved lock; done`, "^(first\nsecond\n){3}$")
+	c.Script(1, "flock /dev/shm/remote onnode 3 localview mv /dev/shm/lock /dev/shm/saved")
+	c.WaitOutput(1, "cat /dev/shm/saved", "first")
+	c.Expect(nil, `cd /dev/shm; for n in 1 2 3; do onnode $n cat saved lock; done`, "^(first\nsecond\n){3}$")
 	c.WaitMatch(3, "flock /dev/shm/lock sh -c 'echo new >>/dev/shm/remote'; cat /dev/shm/remote", "new")
 }

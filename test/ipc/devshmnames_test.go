@@ -7,7 +7,7 @@ func shmNameConflicts(c *harness.Cluster) {
 	defer c.Script(1, "for n in 1 2; do onnode $n localview sh -c 'rm -rf /dev/shm/*'; done")
 	c.Expect(nil, `f=/dev/shm/late; onnode 2 sh -c "echo shared >$f"; localview sh -c "echo own >$f"
 cat $f 2>&1; localview cat $f; onnode 3 cat $f; onnode 3 rm $f; cat $f`, "not unique.*\nown\nshared\nown\n$")
-	c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/early
+	c.Expect(nil, `cd /dev/shm; localview touch /dev/shm/early; test -e early
 onnode 2 sh -c 'touch early; : >new; ln new early; mv new early' 2>&1 | grep -c 'not unique'`, "^3\n$")
 	c.Expect(nil, `cd /dev/shm; localview touch relative; localview /bin/pwd; onnode 2 test -e relative || echo local`,
 		"^/dev/shm\nlocal\n$")
