@@ -114,9 +114,13 @@ func (a Arena) Last() (target int, number uint32) {
 // (unix.ETIMEDOUT); futex(2). What the process needs of this program meanwhile, such
 // as an answer to a system call that was caught, other goroutines can do.
 func (a Arena) Await(number uint32, limit time.Duration) error {
-	end := time.Now().Add(limit)
 	handOver()
-	for {
+	return a.AwaitBriefly(number, limit)
+}
+
+// AwaitBriefly is Await without waking another thread first. This program's files may go unpolled until it returns.
+func (a Arena) AwaitBriefly(number uint32, limit time.Duration) error {
+	for end := time.Now().Add(limit); ; {
 		done := atomic.LoadUint32(a.word(doneAt))
 		if done == number {
 			return nil
