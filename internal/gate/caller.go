@@ -34,6 +34,7 @@ type identities struct {
 	own     proc.Privileges // of this process
 	pidNS   uint64          // the inode of its PID namespace
 	userNS  string          // its user namespace, as links say it
+	forDesk bool            // files has all its descriptors
 	given   atomic.Uint64   // descriptors; see number
 	buffers sync.Pool       // *[firstStatus]byte
 }
@@ -74,33 +75,39 @@ type identity struct {
 
 // files tell the identity of a thread for as long as it lives.
 type files struct {
-	status int // /proc/TID/status; 0: not open
-	userNS int // the link /proc/TID/ns/user
+	status     int // /proc/TID/status; 0: not open
+	userNS     int // the link /proc/TID/ns/user
+	dir, ipcNS int // /proc/TID and the link ns/ipc; only for a Desk
 }
 
 func (f *files) open() bool { return f.status != 0 }
 
 func (f *files) close() {
-	if f.open() {
-		_ = unix.Close(f.status)
-		_ = unix.Close(f.userNS)
-		*f = files{}
+	for _, fd := range [...]int{f.dir, f.status, f.userNS, f.ipcNS} {
+		if fd > 0 {
+			_ = unix.Close(fd)
+		}
 	}
+	*f = files{}
 }
 
 // open opens those of thread tid, which must be closed.
-func (d *identities) open(tid uint32, f *files) error {
+func (d *identities) open(tid uint32, f *files) (err error) {
 	task := strconv.FormatUint(uint64(tid), 10)
-	status, err := unix.Openat(d.dir, task+"/status", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	open := func(name string, flags int) (fd int) {
+		if err == nil {
+			fd, err = unix.Openat(d.dir, task+name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		}
+		return fd
+	}
+	f.status, f.userNS = open("/status", unix.O_RDONLY), open("/ns/user", unix.O_PATH)
+	if d.forDesk {
+		f.ipcNS, f.dir = open("/ns/ipc", unix.O_PATH), open("", unix.O_PATH)
+	}
 	if err != nil {
+		f.close()
 		return fmt.Errorf("identity of thread %d: %w", tid, err)
 	}
-	userNS, err := unix.Openat(d.dir, task+"/ns/user", unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-	if err != nil {
-		_ = unix.Close(status)
-		return fmt.Errorf("user namespace of thread %d: %w", tid, err)
-	}
-	*f = files{status, userNS}
 	return nil
 }
 
@@ -120,12 +127,11 @@ func (d *identities) of(tid uint32, f files) (who identity, err error) {
 	}
 	who.Node = d.node
 	if who.Caps != 0 && !who.nested {
-		var link [32]byte
-		n, err := unix.Readlinkat(f.userNS, "", link[:])
+		link, err := readLink(f.userNS, "")
 		if err != nil {
 			return who, fmt.Errorf("user namespace of thread %d: %w", tid, err)
 		}
-		if string(link[:n]) != d.userNS {
+		if link != d.userNS {
 			who.Caps = 0
 		}
 	}

@@ -24,7 +24,7 @@ const (
 const maxLabel = 4096
 
 func (d *identities) boundOf(tid int, status []byte) bound {
-	if !d.own.Landlock && proc.InLandlock(tid) {
+	if d.inLandlock(tid) {
 		return labelled
 	}
 	if !bytes.Contains(status, []byte("\nTracerPid:\t0\n")) {
@@ -35,14 +35,23 @@ func (d *identities) boundOf(tid int, status []byte) bound {
 			}
 		}
 	}
-	if d.own.Label != "" {
-		b := make([]byte, maxLabel)
-		n, err := sys.ReadFileAt(d.dir, []byte(strconv.Itoa(tid)+"/attr/current\x00"), b)
-		if err != nil || proc.LabelConfines(string(bytes.Trim(b[:n], "\x00\n")), d.own.Label) {
-			return labelled
-		}
+	if d.hasLabel(tid) {
+		return labelled
 	}
 	return free
+}
+
+// inLandlock reports whether a thread is in a Landlock domain that this process is not in.
+func (d *identities) inLandlock(tid int) bool { return !d.own.Landlock && proc.InLandlock(tid) }
+
+// hasLabel reports whether a security module may confine a thread more than this process.
+func (d *identities) hasLabel(tid int) bool {
+	if d.own.Label == "" {
+		return false
+	}
+	b := make([]byte, maxLabel)
+	n, err := sys.ReadFileAt(d.dir, []byte(strconv.Itoa(tid)+"/attr/current\x00"), b)
+	return err != nil || proc.LabelConfines(string(bytes.Trim(b[:n], "\x00\n")), d.own.Label)
 }
 
 // keepHere ends a call of a confined caller, the process pid: it acts on its own node only, by its own kernel, and

@@ -54,7 +54,7 @@ type DeskConfig struct {
 type Desk struct {
 	config   DeskConfig
 	ids      *identities
-	ipcNS    uint64
+	ipcNS    string // as links say it
 	journal  []byte
 	free     chan int
 	handlers map[int]func(context.Context, *Call)
@@ -90,7 +90,8 @@ func NewDesk(c DeskConfig) (*Desk, error) {
 		handlers: map[int]func(context.Context, *Call){}, listeners: map[uint64]*held{}, open: map[[2]uint64]bool{},
 		reserved: map[[2]int32]bool{}}
 	d.alarms = alarms{waiting: map[*Call]context.CancelCauseFunc{}, first: make(chan struct{}, 1)}
-	if d.ipcNS, err = ids.namespace("self/ns/ipc"); err == nil {
+	ids.forDesk = true
+	if d.ipcNS, err = readLink(ids.dir, "self/ns/ipc"); err == nil {
 		d.journal, err = sys.MapKept(c.Journal, deskSlots*slotSize)
 	}
 	if err != nil {

@@ -22,7 +22,8 @@
 // in the kernel (directory.go).
 //
 // IPC calls are forwarded unread to a syscall dispatcher (Desk) in another process, which answers them (pass.go).
-// They block there, and are interrupted by signals, as they would be in the kernel (alarms.go).
+// It identifies a caller completely, or more cheaply by its effective IDs alone (effective.go).
+// The calls block there, and are interrupted by signals, as they would be in the kernel (alarms.go).
 //
 // Calls are received directly into the journal, a mapped file. The kernel either writes a call there or keeps it
 // queued (sys.ReceiveNotification), so killing the daemon loses no call. The next daemon finds the unanswered calls,

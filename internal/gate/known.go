@@ -27,9 +27,10 @@ type known struct {
 // of is the whole identity of thread tid, of which nested was asked just before.
 func (k *known) of(tid uint32) (identity, error) {
 	if p := &k.last[tid%keptCallers]; p.tid == tid {
-		if p.files.open() || k.ids.open(tid, &p.files) == nil {
+		if p.files.open() || k.ids.open(tid, &p.files) == nil && running(p.pidfd) {
 			return k.ids.of(tid, p.files)
 		}
+		p.files.close() // they may be those of the next thread with that number
 	}
 	return k.ids.once(tid)
 }

@@ -37,16 +37,16 @@ func (m *taskMemory) read(addr uint64, b []byte) unix.Errno {
 // process may not, so the mappings are looked at before; who changes them in
 // between overwrites what is its own.
 func (m *taskMemory) write(addr uint64, b []byte) unix.Errno {
-	maps, err := os.Open(m.proc + "/maps")
+	maps, err := unix.Open(m.proc+"/maps", unix.O_RDONLY|unix.O_CLOEXEC, 0) // os.Open would add five system calls
 	if err != nil {
 		return unix.EFAULT
 	}
-	defer func() { _ = maps.Close() }()
-	mem, err := os.OpenFile(m.proc+"/mem", os.O_WRONLY, 0)
+	defer func() { _ = unix.Close(maps) }()
+	mem, err := unix.Open(m.proc+"/mem", unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return unix.EFAULT
 	}
-	defer func() { _ = mem.Close() }()
+	defer func() { _ = unix.Close(mem) }()
 	if m.valid() != nil {
 		return unix.EFAULT
 	}
@@ -54,14 +54,14 @@ func (m *taskMemory) write(addr uint64, b []byte) unix.Errno {
 		return unix.EFAULT
 	}
 	for at := addr; at < addr+uint64(len(b)); {
-		end, err := sys.WritableMapping(int(maps.Fd()), at)
+		end, err := sys.WritableMapping(maps, at)
 		if err != nil || end <= at {
 			return unix.EFAULT
 		}
 		at = end
 	}
 	// That file does not wait for a page that a userfaultfd(2) has to bring.
-	if n, err := mem.WriteAt(b, int64(addr)); (err != nil || n != len(b)) &&
+	if n, err := unix.Pwrite(mem, b, int64(addr)); (err != nil || n != len(b)) &&
 		(m.valid() != nil || sys.WriteMemory(m.tid, addr, b) != nil) {
 		return unix.EFAULT
 	}

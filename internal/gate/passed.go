@@ -63,12 +63,12 @@ func (c *Call) Caller() (who call.Caller, ok bool) {
 	if err == nil && !nested {
 		is, err = d.known.of(uint32(c.TID))
 	}
+	ok = err == nil && !nested && is.by != labelled && d.known.inIPCNamespace(uint32(c.TID), d.ipcNS)
 	d.knowing.Unlock()
-	if err != nil || nested || is.by == labelled {
+	if !ok {
 		return who, false
 	}
-	ns, err := d.ids.namespace(strconv.Itoa(c.TID) + "/ns/ipc")
-	return is.Caller, err == nil && ns == d.ipcNS && c.Waits()
+	return is.Caller, c.Waits()
 }
 
 // LocalView reports whether the caller sees the processes of its node only, as under localview.
@@ -80,7 +80,7 @@ func (c *Call) memory() *taskMemory {
 
 // Read fills b from the caller's memory: all, or EFAULT.
 func (c *Call) Read(at uint64, b []byte) unix.Errno {
-	if len(b) > 0 && (c.memory().read(at, b) != 0 || !c.Waits()) {
+	if len(b) > 0 && (sys.ReadMemory(c.TID, at, b) != len(b) || !c.Waits()) {
 		return unix.EFAULT
 	}
 	return 0
