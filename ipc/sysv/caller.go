@@ -29,13 +29,17 @@ const (
 
 var errTimeUp = errors.New("the call timed out")
 
-func newRequest(c *gate.Call, who *call.Caller) *Request {
-	r := &Request{Seq: c.Seq, Nr: uint32(c.Nr), Args: append([]uint64(nil), c.Args[:5]...), Pid: who.PID, Tid: who.TID,
-		Uid: who.EUID, Gid: who.EGID, Groups: who.Groups, Caps: who.Caps}
+func (s *Service) newRequest(c *gate.Call, who *call.Caller) *Request {
+	r := &Request{Seq: c.Seq, Nr: uint32(c.Nr), Args: append([]uint64(nil), c.Args[:5]...)}
+	r.identify(who)
 	if c.Again { // an earlier role may have made an attempt
-		r.Attempt = now()
+		r.Attempt = s.clock.now()
 	}
 	return r
+}
+
+func (r *Request) identify(who *call.Caller) {
+	r.Pid, r.Tid, r.Uid, r.Gid, r.Groups, r.Caps = who.PID, who.TID, who.EUID, who.EGID, who.Groups, who.Caps
 }
 
 // read gives a request the caller's memory. If that cannot be read the home's kernel says what is wrong first.
@@ -47,11 +51,11 @@ func (r *Request) read(c *gate.Call, at uint64, size int) {
 
 // operate handles semop(2), semtimedop(2), msgsnd(2) and msgrcv(2).
 func (s *Service) operate(ctx context.Context, c *gate.Call) {
-	who, ok := c.Caller()
+	who, partial, ok := s.operator(c)
 	if !ok {
 		return
 	}
-	home, r := call.Home(c.Int(0)), newRequest(c, &who)
+	home, r := call.Home(c.Int(0)), s.newRequest(c, &who)
 	limit, e := s.prepare(c, r)
 	if e == 0 && !c.Again && s.host.Life(home).Err() != nil {
 		e = unix.EINVAL
@@ -64,7 +68,20 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		s.fail(ctx, c, err)
 		return
 	}
-	reply, err := s.askFor(ctx, c, home, r)
+	var reply *Reply
+	var err error
+	tried := false
+	if partial {
+		if reply, tried, err = s.tryPartial(ctx, c, home, r); err == nil && !reply.GetDone() {
+			if who, ok = c.Caller(); !ok {
+				return
+			}
+			r.identify(&who)
+		}
+	}
+	if !tried {
+		reply, err = s.askFor(ctx, c, home, methodTry, r)
+	}
 	if err == nil && !reply.GetDone() {
 		waiting, end, e := c.Wait(ctx, who.UID)
 		if e != 0 {
@@ -171,7 +188,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		s.fail(ctx, c, err)
 		return
 	}
-	r := newRequest(c, &who)
+	r := s.newRequest(c, &who)
 	r.Args[0] = uint64(identifier)
 	switch {
 	case command == unix.IPC_SET:
@@ -184,7 +201,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		}
 		r.read(c, at, 2*count)
 	}
-	reply, err := s.askFor(ctx, c, home, r)
+	reply, err := s.askFor(ctx, c, home, methodTry, r)
 	s.conclude(ctx, c, reply, err, at)
 }
 
@@ -205,7 +222,7 @@ func countOf(description []byte) int {
 }
 
 // ask has the home make a call that does not wait. It is not done if it would have to.
-func (s *Service) ask(ctx context.Context, home id.Node, r *Request) (reply *Reply, err error) {
+func (s *Service) ask(ctx context.Context, home id.Node, method string, r *Request) (reply *Reply, err error) {
 	reply = &Reply{}
 	err = s.host.Try(ctx, home, func(ctx context.Context) error {
 		if r.GetAttempt() != 0 {
@@ -213,19 +230,19 @@ func (s *Service) ask(ctx context.Context, home id.Node, r *Request) (reply *Rep
 				return err
 			}
 		}
-		r.Attempt = now()
-		return s.host.Transport.Call(ctx, home, methodTry, r, reply)
+		r.Attempt = s.clock.now()
+		return s.host.Transport.Call(ctx, home, method, r, reply)
 	})
 	return reply, err
 }
 
 // askFor is like ask, but outlasts network outages for as long as c waits.
-func (s *Service) askFor(ctx context.Context, c *gate.Call, home id.Node, r *Request) (*Reply, error) {
+func (s *Service) askFor(ctx context.Context, c *gate.Call, home id.Node, method string, r *Request) (*Reply, error) {
 	outages := s.host.WatchOutages(home)
-	reply, err := s.ask(ctx, home, r)
+	reply, err := s.ask(ctx, home, method, r)
 	for err != nil && outages.Survived(ctx, c.Waits) {
 		if err = s.host.Call(ctx, home, methodSettleLate, r.head(), reply); err == nil && !reply.GetDone() {
-			reply, err = s.ask(ctx, home, r)
+			reply, err = s.ask(ctx, home, method, r)
 		}
 	}
 	return reply, err
@@ -239,7 +256,7 @@ func (s *Service) await(ctx, waiting context.Context, c *gate.Call, home id.Node
 	defer context.AfterFunc(life, func() { cancel(iod.ErrGone) })()
 	for waiting.Err() == nil {
 		reply := &Reply{}
-		r.Attempt = now()
+		r.Attempt = s.clock.now()
 		err := s.host.Transport.Stream(waiting, home, methodWait, r, func(b []byte) error {
 			return proto.Unmarshal(b, reply)
 		})
@@ -268,8 +285,15 @@ func (r *Request) head() *Request {
 	return &Request{Seq: r.GetSeq(), Attempt: r.GetAttempt(), Uid: r.GetUid()}
 }
 
-// now numbers the attempts, also those of the next role.
-func now() uint64 { return uint64(sys.Monotonic()) }
+// clock reads sys.Monotonic without a system call. It numbers the attempts, also those of the next daemon.
+type clock struct {
+	base  int64
+	began time.Time // is later than base, so the clock is never ahead
+}
+
+func newClock() clock { return clock{sys.Monotonic(), time.Now()} }
+
+func (c clock) now() uint64 { return uint64(c.base + int64(time.Since(c.began))) }
 
 // conclude answers a call with what came of it. What it has written goes to the address out.
 func (s *Service) conclude(ctx context.Context, c *gate.Call, reply *Reply, err error, out uint64) {

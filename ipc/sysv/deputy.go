@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math"
 	"os"
 	"slices"
@@ -24,6 +23,10 @@ const (
 	interruption = unix.SIGUSR2
 	// checkTime is the interval at which a busy deputy is checked for being stopped or dead.
 	checkTime = time.Second
+	// briefTime is how long a call that does not block is awaited before other goroutines are given a thread.
+	briefTime = time.Millisecond
+	// spinTime is about twice the time that a sleeping deputy needs for such a call.
+	spinTime, spinPause = 60 * time.Microsecond, 16
 	// noUser is the real user ID of a deputy. Its saved ID is root's, so no other user can signal it.
 	noUser = 1<<32 - 2
 )
@@ -32,6 +35,7 @@ const (
 const (
 	pageSize  = 4096
 	offCode   = sys.ArenaData      // the handler of interruption
+	offCaps   = offCode + 64       // the arguments of capset(2) around a call
 	offMemory = offCode + pageSize // what the arguments of a call point to
 	arenaSize = offMemory + maxMessage + pageSize
 	// keptMemory bytes from offMemory on stay allocated between calls.
@@ -62,6 +66,9 @@ const (
 	fieldCaller   // the PID that has made the last call
 	fieldNr       // the number of that call
 	fieldArgs     // its six arguments
+
+	fieldPosition = fieldArgs + 6*8   // the index of that call among its orders
+	fieldPartial  = fieldPosition + 8 // 1 if it has partial credentials
 )
 
 var errDeputyDead = errors.New("the helper process was killed")
@@ -69,11 +76,13 @@ var errDeputyDead = errors.New("the helper process was killed")
 // deputy is a minimal process (sys.Hollow) that executes the calls of remote processes and has its own SEM_UNDO list.
 // It outlives iod, and leaves each result in shared memory. One goroutine at a time uses it.
 type deputy struct {
-	arena sys.Arena
-	pidfd *os.File
-	box   *keeper.Box
-	last  *lastUsers
-	who   *sys.Identity // its credentials; nil if unknown
+	arena     sys.Arena
+	pidfd     *os.File
+	box       *keeper.Box
+	last      *lastUsers
+	who       *sys.Identity // its credentials; nil if unknown
+	permitted uint64        // its capabilities; set with who
+	unspun    int           // the remaining calls without spin
 }
 
 func (d *deputy) get(f field) int64    { return sys.LoadKept(d.arena[f:]) }
@@ -139,6 +148,30 @@ func (d *deputy) await(ctx context.Context, number uint32) error {
 	return nil
 }
 
+// awaitBrief is await for orders that do not block.
+func (d *deputy) awaitBrief(ctx context.Context, number uint32) error {
+	if d.spin(number) || d.arena.AwaitBriefly(number, briefTime) == nil {
+		return nil
+	}
+	return d.await(ctx, number)
+}
+
+// spin polls for the end of some orders. If the process has its own processor, that ends sooner than a sleep would.
+// After a failure it does nothing for spinPause calls, so it wastes little on a busy machine.
+func (d *deputy) spin(number uint32) (done bool) {
+	if d.unspun > 0 {
+		d.unspun--
+		return false
+	}
+	for began := time.Now(); d.arena.AwaitBriefly(number, 0) != nil; {
+		if time.Since(began) > spinTime {
+			d.unspun = spinPause
+			return false
+		}
+	}
+	return true
+}
+
 func (d *deputy) give(orders ...sys.Order) (number uint32) {
 	number = d.arena.Give(int(d.get(fieldPID)), orders)
 	d.signal(unix.SIGUSR1)
@@ -147,7 +180,7 @@ func (d *deputy) give(orders ...sys.Order) (number uint32) {
 
 // execute runs calls that do not block, up to the first that fails. That error is a plain unix.Errno.
 func (d *deputy) execute(orders ...sys.Order) error {
-	if err := d.await(context.Background(), d.give(orders...)); err != nil {
+	if err := d.awaitBrief(context.Background(), d.give(orders...)); err != nil {
 		return err
 	}
 	for i := range orders {
@@ -165,8 +198,9 @@ func order(nr uintptr, args ...uint64) sys.Order {
 }
 
 // arguments returns a function that copies a fixed-size value into the arena and returns its address in the deputy.
-func (d *deputy) arguments() func(value any) uint64 {
-	next := offMemory
+func (d *deputy) arguments() func(value any) uint64 { return d.argumentsAt(offMemory) }
+
+func (d *deputy) argumentsAt(next int) func(value any) uint64 {
 	return func(value any) uint64 {
 		at := next
 		n, _ := binary.Encode(d.arena[at:], binary.NativeEndian, value) // the callers limit the size
@@ -194,39 +228,6 @@ func (d *deputy) prepare() error {
 		order(unix.SYS_CLOSE_RANGE, 2, math.MaxUint32))
 }
 
-// become gives the process the effective credentials of who.
-func (d *deputy) become(who sys.Identity) error {
-	const maxGroups, unchanged = 1 << 16, math.MaxUint32
-	if is := d.who; is != nil && is.EUID == who.EUID && is.EGID == who.EGID && is.Caps == who.Caps &&
-		slices.Equal(is.Groups, who.Groups) {
-		return nil
-	}
-	if who.EUID == unchanged || who.EGID == unchanged || len(who.Groups) > maxGroups {
-		return errRequest
-	}
-	put, permitted, gid := d.arguments(), sys.PermittedCaps(), uint64(who.EGID)
-	capset := func(effective uint64) sys.Order {
-		return order(unix.SYS_CAPSET, put([]uint32{unix.LINUX_CAPABILITY_VERSION_3, 0}),
-			put([]uint32{uint32(effective), uint32(permitted), 0,
-				uint32(effective >> 32), uint32(permitted >> 32), 0}))
-	}
-	d.who = nil
-	if err := d.execute(capset(permitted), order(unix.SYS_SETGROUPS, uint64(len(who.Groups)), put(who.Groups)),
-		order(unix.SYS_SETRESGID, gid, gid, gid), order(unix.SYS_SETRESUID, noUser, uint64(who.EUID), 0),
-		capset(who.Caps&permitted)); err != nil {
-		return fmt.Errorf("assume the identity of user %d: %w", who.EUID, err)
-	}
-	d.who = &who
-	return nil
-}
-
-// dropUser gives up a user's credentials between calls, so that tools like pkill -u do not find the process.
-func (d *deputy) dropUser() {
-	if (d.who == nil || d.who.EUID != 0) && !d.dead() {
-		_ = d.become(sys.Identity{}) // the next call reports a failure
-	}
-}
-
 // semop is the deputy's sys.Semop.
 func (d *deputy) semop(set int, operations []byte) error {
 	if len(operations) > maxMessage {
@@ -245,22 +246,23 @@ func (d *deputy) undoAll() {
 // job is a call on behalf of a remote process.
 type job struct {
 	*operation
-	pid    int32
-	who    sys.Identity
-	wait   bool
-	waiter *waiter // nil unless the call waits for a semaphore
-	ledger *ledger // nil if the call may be repeated
-	key    callKey
+	pid  int32
+	who  sys.Identity
+	wait bool
+	// partial says that who has only the effective IDs, so that EACCES is not final.
+	partial bool
+	waiter  *waiter // nil unless the call waits for a semaphore
+	ledger  *ledger // nil if the call may be repeated
+	key     callKey
 }
 
 // run does a job. If ctx ends while the call blocks, it is not done.
 func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
-	if err := d.become(j.who); errors.Is(err, errDeputyDead) {
+	if err := d.become(resting(j.who)); errors.Is(err, errDeputyDead) {
 		return unknownOutcome(), nil
 	} else if err != nil {
 		return nil, err
 	}
-	defer d.dropUser()
 	if j.waiter != nil {
 		j.waiter.tid.Store(int32(d.get(fieldPID)))
 	}
@@ -268,7 +270,12 @@ func (d *deputy) run(ctx context.Context, j job) (*Reply, error) {
 		defer d.shrinkArena()
 	}
 	for ctx.Err() == nil {
-		_ = d.await(ctx, d.begin(j)) // result covers its death
+		await := d.awaitBrief
+		if j.wait {
+			await = d.await
+		}
+		_ = await(ctx, d.begin(j)) // result covers its death
+		d.checkRests()
 		reply := d.result()
 		if j.ledger != nil {
 			d.last.note(d, reply)
@@ -300,18 +307,21 @@ func (d *deputy) begin(j job) (number uint32) {
 		copy(d.arena[offMemory:], memory)
 	}
 	d.set(fieldTries, int64(busy))
+	d.setFlag(fieldPartial, j.partial)
+	orders, position := d.as(j.who, sys.Order{Nr: uintptr(j.nr), Args: args})
+	d.set(fieldPosition, int64(position))
 	if j.ledger != nil {
 		_, last := d.arena.Last()
 		d.set(fieldOrders, int64(last+1))
 		d.set(fieldCall, int64(j.key.id()))
 		j.ledger.claim(j.key)
 	}
-	return d.give(order(uintptr(j.nr), args[:]...))
+	return d.give(orders...)
 }
 
 // result returns the outcome of the last call of begin.
 func (d *deputy) result() *Reply {
-	switch value, e, ran := d.arena.Result(0); {
+	switch value, e, ran := d.arena.Result(int(d.get(fieldPosition))); {
 	case !ran:
 		return unknownOutcome()
 	case e == 0 && d.get(fieldReceives) != 0:
@@ -320,6 +330,8 @@ func (d *deputy) result() *Reply {
 		return &Reply{Done: true, Value: value}
 	case e == unix.EINTR || e == unix.Errno(d.get(fieldTries)):
 		return &Reply{}
+	case e == unix.EACCES && d.get(fieldPartial) != 0: // IPC_SET has overtaken the call
+		return &Reply{Refused: true}
 	default:
 		return &Reply{Done: true, Value: -int64(e)}
 	}

@@ -8,6 +8,8 @@
 // adjustments to its proxy when it migrates from the home node, and takes them over when it migrates there
 // (transfer.go).
 //
+// Operations are first tried with only the caller's effective IDs, which are cheap to read (partial.go).
+//
 // A proxy must stop waiting when its caller dies, and waiter counts must include it (watched.go, guests.go,
 // waiters.go).
 //

@@ -60,7 +60,7 @@ func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.C
 	case creates && c.Int(k.flags)&unix.IPC_EXCL != 0:
 		c.Fail(unix.EEXIST)
 	default:
-		reply, err := s.ask(ctx, found.Node, newRequest(c, who))
+		reply, err := s.ask(ctx, found.Node, methodTry, s.newRequest(c, who))
 		if err != nil && s.host.Life(found.Node).Err() != nil || reply.GetValue() == -int64(unix.ENOENT) {
 			return false
 		}

@@ -13,11 +13,15 @@ import (
 )
 
 func (s *Service) try(ctx context.Context, r *Request) (*Reply, error) {
-	return s.execute(ctx, r, false)
+	return s.execute(ctx, r, job{})
+}
+
+func (s *Service) servePartial(ctx context.Context, r *Request) (*Reply, error) {
+	return s.execute(ctx, r, job{partial: true})
 }
 
 func (s *Service) wait(ctx context.Context, r *Request, send func(*Reply) error) error {
-	reply, err := s.execute(ctx, r, true)
+	reply, err := s.execute(ctx, r, job{wait: true})
 	if err != nil {
 		return err
 	}
@@ -29,8 +33,8 @@ func (s *Service) settle(ctx context.Context, r *Request) (*Reply, error) {
 	return s.ledger.settle(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r)
 }
 
-// execute makes one attempt of a call. If ctx ends while it waits, it is not done.
-func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Reply, err error) {
+// execute makes one attempt of a call, and completes j for it. If ctx ends while it waits, it is not done.
+func (s *Service) execute(ctx context.Context, r *Request, j job) (reply *Reply, err error) {
 	from := ics.Caller(ctx).Node
 	o, err := newOperation(r)
 	if err != nil {
@@ -39,8 +43,11 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	if err := s.undo.unchecked.await(ctx, from); err != nil {
 		return nil, err
 	}
-	j := job{operation: o, pid: r.GetPid(), wait: wait, key: callKey{from, r.GetSeq()},
-		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
+	if j.partial && !s.admitsPartial(o, r) {
+		return &Reply{Refused: true}, nil
+	}
+	j.operation, j.pid, j.key = o, r.GetPid(), callKey{from, r.GetSeq()}
+	j.who = sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}
 	if o.changes {
 		j.ledger = s.ledger
 		var end func(*Reply)
@@ -49,7 +56,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		}
 		defer func() { end(reply) }()
 	}
-	if wait && o.nr == unix.SYS_SEMOP {
+	if j.wait && o.nr == unix.SYS_SEMOP {
 		var remove func()
 		j.waiter, remove = s.waiters.add(j.key)
 		defer remove()
@@ -63,7 +70,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		return s.deputies.run(ctx, j)
 	}
 	var g *guest
-	if origin := id.PID(r.GetPid()).Home(); wait && origin != from && s.host.Life(origin).Err() == nil {
+	if origin := id.PID(r.GetPid()).Home(); j.wait && origin != from && s.host.Life(origin).Err() == nil {
 		if g, err = s.guest(r.GetPid(), r.GetUid()); err != nil {
 			return nil, err
 		}

@@ -19,6 +19,13 @@ import (
 type lastUsers struct {
 	mu   sync.Mutex
 	file *os.File
+	// recent has the offsets and values of some words of the file. A process that repeats a call need not store again.
+	recent [64]word
+}
+
+type word struct {
+	at    int64
+	value int32
 }
 
 const regionSize = 1 << 30
@@ -57,6 +64,16 @@ func (l *lastUsers) store(region int64, i int, v int32) {
 	_, _ = l.file.WriteAt(binary.NativeEndian.AppendUint32(nil, uint32(v)), region+4*int64(i))
 }
 
+// setUser stores the last user of an object, if the kernel still reports its deputy. l.mu is held.
+func (l *lastUsers) setUser(o object, which int, deputy int64, user int32) {
+	w := word{o.region() + 4*int64(which), user}
+	cached := &l.recent[(uint(o.identifier)+uint(which))%uint(len(l.recent))]
+	if *cached != w && o.kernelPID(which) == deputy { // else a later call has replaced it
+		l.store(o.region(), which, user)
+		*cached = w
+	}
+}
+
 func (l *lastUsers) addDeputy(pid int) { l.store(0, pid, 1) }
 
 // note records the caller of a deputy's last call, if that has succeeded.
@@ -68,9 +85,7 @@ func (l *lastUsers) note(d *deputy, reply *Reply) {
 	record := func(kind string, which int) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if o := (object{kind, arg(0)}); o.kernelPID(which) == d.get(fieldPID) { // else a later call has replaced it
-			l.store(o.region(), which, int32(d.get(fieldCaller)))
-		}
+		l.setUser(object{kind, arg(0)}, which, d.get(fieldPID), int32(d.get(fieldCaller)))
 	}
 	switch nr := d.get(fieldNr); {
 	case nr == unix.SYS_SEMOP:
@@ -130,6 +145,7 @@ func (l *lastUsers) has(kind string, identifier int32) bool {
 func (l *lastUsers) sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	clear(l.recent[:])
 	for at, found := l.nextRegion(regionSize); found; at, found = l.nextRegion(at + regionSize) {
 		if n := at/regionSize - 1; layouts()[n%2].describe(int32(n/2)) == nil {
 			_ = unix.Fallocate(int(l.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at,

@@ -49,11 +49,15 @@ type Service struct {
 	waiters  waiters
 	last     lastUsers
 	indexes  indexes
+	refusals refusals
+	creators creators
+	clock    clock
 }
 
 // New takes the calls of System V, but for shmat(2) and shmdt(2). Run closes the launcher.
 func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segments) (s *Service, err error) {
-	s = &Service{host: h, kinds: newKinds(h.Self, tables), segments: segments, guests: guests{all: map[int32]*guest{}}}
+	s = &Service{host: h, kinds: newKinds(h.Self, tables), segments: segments, clock: newClock(),
+		guests: guests{all: map[int32]*guest{}}}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.deputies.last = &s.last
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
@@ -74,6 +78,7 @@ func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segmen
 		h.Calls.Handle(nr, s.operate)
 	}
 	h.Transport.Handle(methodTry, ics.Unary(s.try))
+	h.Transport.Handle(methodTryPartial, ics.Unary(s.servePartial))
 	h.Transport.HandleStream(methodWait, ics.Streaming(s.wait))
 	h.Transport.Handle(methodSettle, ics.Unary(s.settle))
 	h.Transport.Handle(methodSettleLate, ics.Unary(s.settle))

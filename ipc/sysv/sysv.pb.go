@@ -160,6 +160,7 @@ type Reply struct {
 	Done          bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
 	Value         int64                  `protobuf:"zigzag64,2,opt,name=value,proto3" json:"value,omitempty"` // an error number if it is below 0
 	Out           []byte                 `protobuf:"bytes,3,opt,name=out,proto3" json:"out,omitempty"`
+	Refused       bool                   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"` // it is not done, because it needs complete credentials
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +214,13 @@ func (x *Reply) GetOut() []byte {
 		return x.Out
 	}
 	return nil
+}
+
+func (x *Reply) GetRefused() bool {
+	if x != nil {
+		return x.Refused
+	}
+	return false
 }
 
 type Process struct {
@@ -337,19 +345,22 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x03gid\x18\n" +
 	" \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\v \x03(\rR\x06groups\x12\x12\n" +
-	"\x04caps\x18\f \x01(\x04R\x04caps\"C\n" +
+	"\x04caps\x18\f \x01(\x04R\x04caps\"]\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x12R\x05value\x12\x10\n" +
-	"\x03out\x18\x03 \x01(\fR\x03out\"I\n" +
+	"\x03out\x18\x03 \x01(\fR\x03out\x12\x18\n" +
+	"\arefused\x18\x04 \x01(\bR\arefused\"I\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +
 	"\x06itself\x18\x03 \x01(\bR\x06itself\"\x1b\n" +
 	"\x05Calls\x12\x12\n" +
-	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\x83\x03\n" +
+	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\xbd\x03\n" +
 	"\x04SysV\x121\n" +
-	"\x03Try\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x124\n" +
+	"\x03Try\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x128\n" +
+	"\n" +
+	"TryPartial\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x124\n" +
 	"\x04Wait\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply0\x01\x124\n" +
 	"\x06Settle\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x127\n" +
 	"\x05Watch\x12\x15.ssi.ipc.sysv.Process\x1a\x15.ssi.ipc.sysv.Process0\x01\x126\n" +
@@ -378,21 +389,23 @@ var file_ipc_sysv_sysv_proto_goTypes = []any{
 }
 var file_ipc_sysv_sysv_proto_depIdxs = []int32{
 	0, // 0: ssi.ipc.sysv.SysV.Try:input_type -> ssi.ipc.sysv.Request
-	0, // 1: ssi.ipc.sysv.SysV.Wait:input_type -> ssi.ipc.sysv.Request
-	0, // 2: ssi.ipc.sysv.SysV.Settle:input_type -> ssi.ipc.sysv.Request
-	2, // 3: ssi.ipc.sysv.SysV.Watch:input_type -> ssi.ipc.sysv.Process
-	2, // 4: ssi.ipc.sysv.SysV.Undone:input_type -> ssi.ipc.sysv.Process
-	0, // 5: ssi.ipc.sysv.SysV.List:input_type -> ssi.ipc.sysv.Request
-	0, // 6: ssi.ipc.sysv.SysV.Operating:input_type -> ssi.ipc.sysv.Request
-	1, // 7: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
-	1, // 8: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
-	1, // 9: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
-	2, // 10: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
-	2, // 11: ssi.ipc.sysv.SysV.Undone:output_type -> ssi.ipc.sysv.Process
-	1, // 12: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
-	3, // 13: ssi.ipc.sysv.SysV.Operating:output_type -> ssi.ipc.sysv.Calls
-	7, // [7:14] is the sub-list for method output_type
-	0, // [0:7] is the sub-list for method input_type
+	0, // 1: ssi.ipc.sysv.SysV.TryPartial:input_type -> ssi.ipc.sysv.Request
+	0, // 2: ssi.ipc.sysv.SysV.Wait:input_type -> ssi.ipc.sysv.Request
+	0, // 3: ssi.ipc.sysv.SysV.Settle:input_type -> ssi.ipc.sysv.Request
+	2, // 4: ssi.ipc.sysv.SysV.Watch:input_type -> ssi.ipc.sysv.Process
+	2, // 5: ssi.ipc.sysv.SysV.Undone:input_type -> ssi.ipc.sysv.Process
+	0, // 6: ssi.ipc.sysv.SysV.List:input_type -> ssi.ipc.sysv.Request
+	0, // 7: ssi.ipc.sysv.SysV.Operating:input_type -> ssi.ipc.sysv.Request
+	1, // 8: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
+	1, // 9: ssi.ipc.sysv.SysV.TryPartial:output_type -> ssi.ipc.sysv.Reply
+	1, // 10: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
+	1, // 11: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
+	2, // 12: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
+	2, // 13: ssi.ipc.sysv.SysV.Undone:output_type -> ssi.ipc.sysv.Process
+	1, // 14: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
+	3, // 15: ssi.ipc.sysv.SysV.Operating:output_type -> ssi.ipc.sysv.Calls
+	8, // [8:16] is the sub-list for method output_type
+	0, // [0:8] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
