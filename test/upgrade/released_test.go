@@ -221,6 +221,8 @@ func TestUpgradeInPlace(t *testing.T) {
 				c.WaitTallyProgress(1, 2, 3)
 				c.Expect(nil, "for n in 1 2 3; do onnode $n ssi lock name cat /dev/shm/kept; done", "^(kept\n){3}$")
 				c.Script(1, "onall ls -lR /dev/shm")
+				c.Expect(nil, `cd /dev/shm; for n in 1 2 3; do onnode $n sh -c "echo $n >by$n"; done
+for n in 1 2 3; do onnode $n cat by1 by2 by3; done; rm by1 by2 by3`, "^(1\n2\n3\n){3}$")
 			}
 		})
 		c.FinishTally(1, 2, 3)
