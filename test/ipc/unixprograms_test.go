@@ -84,4 +84,6 @@ func TestIPCTimesSockets(t *testing.T) {
 		ours, plain := figures[0][1], figures[1][1]
 		t.Logf("%-29s %8.1f, to %-9s %7.1f: %6.2f times; budget: %s", row.what, ours, row.plain, plain, ours/plain, row.budget)
 	}
+	µs := lowest(remoteCallFloor(c), func() float64 { return microseconds(c, false, "onnode 2 /srv/unixtimes connect /srv/s") })
+	t.Logf("%-29s %8.1f, floor %14.1f: %6.2f times; budget: 30 times at most", "connect between nodes, µs", µs[1], µs[0], µs[1]/µs[0])
 }

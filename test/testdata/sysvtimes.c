@@ -1,6 +1,8 @@
 // sysvtimes WHAT [ID] prints the median time of something, in microseconds.
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
+#include <mqueue.h>
 #include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,6 +11,7 @@
 #include <sys/msg.h>
 #include <sys/sem.h>
 #include <sys/shm.h>
+#include <sys/times.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -25,6 +28,11 @@ static int keyed(void) { return semctl(semget(4711, 1, IPC_CREAT | 0600), 0, IPC
 static int attach(void) { return shmdt(shmat(id, 0, 0)); }
 static int map(void) { return munmap(mmap(0, 4096, PROT_WRITE, MAP_SHARED, fd, 0), 4096); }
 static int named(void) { return sem_close(sem_open("/times", O_CREAT | O_EXCL, 0600, 1)) | sem_unlink("/times"); }
+static int create(void) { return close(open("/dev/shm/times.new", O_CREAT | O_EXCL, 0600)) | unlink("/dev/shm/times.new"); }
+static int queue(void) { return mq_close(mq_open("/times.new", O_CREAT | O_EXCL, 0600, 0)) | mq_unlink("/times.new"); }
+static int no_key(void) { return semget(4712, 1, 0) >= 0 || errno != ENOENT; }
+static int no_file(void) { return open("/dev/shm/times.none", O_RDONLY) >= 0 || errno != ENOENT; }
+static int intercepted(void) { return times(&(struct tms){0}) == -1; } // the seccomp supervisor lets it continue
 static int reopen(void) { return close(open("/dev/shm/times", O_RDWR)); }
 static int write4k(void) { return pwrite(fd, block, sizeof block, 0) != sizeof block; }
 
@@ -40,12 +48,16 @@ int main(int argc, char **argv) {
 	struct { char *name; int (*once)(void), calls; char *file; } all[] = {
 		{"semop", semop_twice, 2}, {"undo", undo_twice, 2}, {"msg", msg_twice, 2}, {"private", private, 1}, {"keyed", keyed, 1},
 		{"shmat", attach, 1}, {"sem_open", named, 1}, {"mmap", map, 1, "/tmp/times"}, {"open", reopen, 1, "/dev/shm/times"},
-		{"write", write4k, 1, "/dev/shm/times"}, {"shm_mmap", map, 1, "/dev/shm/times"}, {0}}, *what = all;
+		{"write", write4k, 1, "/dev/shm/times"}, {"shm_mmap", map, 1, "/dev/shm/times"},
+		{"create", create, 1}, {"mq_open", queue, 1}, {"no_key", no_key, 1}, {"no_file", no_file, 1},
+		{"intercepted", intercepted, 1}, {0}}, *what = all;
 	while (what->name && strcmp(what->name, argv[1]))
 		what++;
 	id = argc > 2 ? atoi(argv[2]) : 0;
 	if (what->file)
 		fd = open(what->file, O_CREAT | O_RDWR, 0600);
+	if (what->once()) // the first call may open connections
+		return perror(what->name), 1;
 	enum { SAMPLES = 20000 };
 	static double took[SAMPLES];
 	int n = 0, batch = 1; // so that a sample is longer than a look at the clock
