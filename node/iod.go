@@ -43,7 +43,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	parts = append(parts, iod.Part{Name: "IPC names", Run: tables.Run})
 	objects, err := newObjects(h, tables)
 	add("shared memory and System V IPC", objects, err)
-	queues, err := mqueue.New(h, tables)
+	queues, err := mqueue.New(h)
 	add("POSIX message queues", []iod.Part{queues}, err)
 
 	links := relay.New(h, inView)

@@ -72,7 +72,7 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 	if flags&unix.O_CREAT != 0 {
 		found, release, err = q.names.Claim(ctx, name)
 	} else {
-		found, err = q.names.Search(ctx, name) // services create queues without a claim
+		found, err = q.names.Find(ctx, name)
 	}
 	if err != nil {
 		q.host.Log.Warn("cannot look up a message queue", "op", "mqueue", "name", name, "err", err)
@@ -191,7 +191,7 @@ func (q *Queues) unlink(ctx context.Context, c *gate.Call) {
 		return
 	}
 	defer q.host.Sections.Enter(c.Aside)()
-	found, err := q.names.Search(ctx, name)
+	found, err := q.names.Find(ctx, name)
 	e := unix.EIO
 	switch {
 	case err != nil, found.Node == 0 && q.interrupted(c): // an earlier life of the role may have removed it

@@ -52,7 +52,7 @@ type Queues struct {
 }
 
 // New makes the part of the role. It does nothing where the kernel has no such queues.
-func New(h *iod.Host, tables *names.Service) (iod.Part, error) {
+func New(h *iod.Host) (iod.Part, error) {
 	q := &Queues{host: h, ready: make(chan struct{}), mirrors: map[string]*mirror{}, byInode: map[uint64]*mirror{},
 		followed: map[id.Node]context.Context{}}
 	var st unix.Stat_t
@@ -61,15 +61,16 @@ func New(h *iod.Host, tables *names.Service) (iod.Part, error) {
 		q.home, err = newHome(h.Life)
 	}
 	if errors.Is(err, unix.ENODEV) {
-		tables.Table("mqueue", names.Source{Local: func(string) ([]byte, bool) { return nil, false }})
+		names.New(h, "mqueue", func(string) ([]byte, bool) { return nil, false })
 		return iod.Part{}, nil
 	} else if err != nil {
 		return iod.Part{}, fmt.Errorf("message queues: %w", err)
 	}
-	q.names = tables.Table("mqueue", names.Source{Dir: ownPath(q.home.dir), Local: func(name string) ([]byte, bool) {
+	// Services create queues without a claim, so an index could lack one that a client knows to exist.
+	q.names = names.New(h, "mqueue", func(name string) ([]byte, bool) {
 		inode, ok := q.home.inodeOf(name)
 		return binary.AppendUvarint(nil, inode), ok
-	}})
+	})
 	q.handle()
 	return iod.Part{Name: "message queues", Run: q.run}, nil
 }

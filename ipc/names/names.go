@@ -65,8 +65,6 @@ type Found struct {
 	Value []byte  // from its Source.Local
 	// Asked has the other nodes that may have the name in Source.Dir. It is empty if Node is this node.
 	Asked []id.Node
-
-	others int // the number of other members
 }
 
 // newTable makes a table and serves the other nodes. It uses an index if r is not nil.
@@ -128,18 +126,6 @@ func (t *Table) Find(ctx context.Context, name string) (Found, error) {
 	return found, err
 }
 
-// Search is like Find, but queries every node before it reports a name as missing. So it also finds a name that has
-// just been created in Source.Dir without a claim.
-func (t *Table) Search(ctx context.Context, name string) (Found, error) {
-	found, err := t.Find(ctx, name)
-	if err == nil && found.Node == 0 && len(found.Asked) < found.others {
-		found, _, err = t.lookUp(ctx, name, func(v iod.View) ([]iod.Member, bool, error) {
-			return t.others(v), true, nil
-		})
-	}
-	return found, err
-}
-
 // inOneView repeats f while it returns errViewChanged. It fails if this node is declared dead meanwhile, because all
 // other nodes then seem to be gone.
 func (t *Table) inOneView(ctx context.Context, f func(iod.View) error) error {
@@ -179,7 +165,7 @@ func (t *Table) lookUp(ctx context.Context, name string,
 			}
 			answers, err := t.query(ctx, v, members, &Query{Name: []byte(name), Indexed: indexed})
 			found, rival = evaluate(answers)
-			found.Asked, found.others = nodesOf(members), len(v.Members)-1
+			found.Asked = nodesOf(members)
 			switch {
 			case found.Node != 0 || t.source.Moves && here():
 				return nil

@@ -217,18 +217,6 @@ func TestClaim(t *testing.T) {
 	})
 }
 
-// Search finds a name that the index has not heard of.
-func TestSearch(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1, 3)
-		w.settle(2)
-		w.do(func() { w.machines[3].names["a"] = true })
-		if found, err := w.table(2).Search(t.Context(), "a"); err != nil || found.Node != 3 {
-			t.Errorf("found on node %d, error %v", found.Node, err)
-		}
-	})
-}
-
 func TestWatcher(t *testing.T) {
 	dir := t.TempDir()
 	w, err := newWatcher(dir)

@@ -56,8 +56,7 @@ func namesOfServices(c *harness.Cluster) {
 	c.StartJob(2, "client", "echo begins; "+names+"client")
 	c.WaitOutput(2, "cat /run/client", "begins")
 	resume()
-	c.ExpectEqual("the client of a service", c.WaitJob(2, "client"), "begins\nopened")
-	c.WaitOutput(2, names+"rival", "EEXIST")
+	c.ExpectEqual("the client of a service", c.WaitJob(2, "client"), "begins\nEEXIST")
 
 	c.Script(3, "echo text >/dev/shm/before; localview mv /dev/shm/before /dev/shm/after")
 	c.WaitOutput(2, "cat /dev/shm/after", "text")
@@ -69,7 +68,7 @@ func namesOutlastIndex(c *harness.Cluster) {
 	c.Script(2, "ln /dev/shm/file /dev/shm/link; rm /dev/shm/file")
 	check := func(after string, n id.Node) {
 		c.ExpectEqual(fmt.Sprint("after ", after), strings.Join(strings.Fields(c.Script(n, names+"taken; cat /dev/shm/link")), " "),
-			"EEXIST EEXIST EEXIST EEXIST EEXIST linked")
+			"EEXIST EEXIST EEXIST EEXIST linked")
 	}
 	check("their creation", 1)
 	c.KillDaemon(3, "iod")

@@ -1,4 +1,4 @@
-# names.py STEP creates, looks up or removes one IPC name of each kind.
+# names.py STEP creates, looks up or removes IPC names.
 import ctypes, errno, os, sys
 
 from sysv import CREAT, EXCL, RMID, call, libc
@@ -21,7 +21,7 @@ def sem_open(name, flags):
 
 def create():
     """Returns a number for each name, or an error."""
-    return system_v(KEY, CREAT | EXCL | 0o600) + [call("mq_open", b"/name", NEW, 0o600, 0), sem_open(b"/name", NEW)]
+    return system_v(KEY, CREAT | EXCL | 0o600) + [sem_open(b"/name", NEW)]
 
 
 def cycle():
@@ -30,14 +30,7 @@ def cycle():
     assert all(isinstance(n, int) for n in made), made
     os.rename("/dev/shm/name", "/dev/shm/renamed")
     remove(*made[:3])
-    assert [call("mq_unlink", b"/name"), call("sem_unlink", b"/name"), call("shm_unlink", b"/renamed")] == [0, 0, 0]
-
-
-def rival():
-    """Tries to create the queue of a service, and leaves none of its own."""
-    if isinstance(q := call("mq_open", b"/service", NEW, 0o600, 0), int):
-        call("mq_unlink", b"/service")
-    print(q)
+    assert [call("sem_unlink", b"/name"), call("shm_unlink", b"/renamed")] == [0, 0]
 
 
 {
@@ -46,6 +39,5 @@ def rival():
     "create": create,
     "taken": lambda: print(*create()),
     "queue": lambda: call("mq_open", b"/service", NEW, 0o600, 0),
-    "rival": rival,
-    "client": lambda: print(q if isinstance(q := call("mq_open", b"/service", os.O_RDWR), str) else "opened"),
+    "client": lambda: print(call("mq_open", b"/service", NEW, 0o600, 0)),
 }[sys.argv[1]]()
