@@ -70,6 +70,7 @@ type Server struct {
 	daemon *control
 	pool   streamPool
 	own    proc.Own
+	views  viewCache
 
 	relays  int             // number of relays; handlers.mu guards these three fields
 	streams int             // number of streams from other nodes
