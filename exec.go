@@ -11,10 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/applet"
+	"ssi/applet/early"
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/invocation"
 	"ssi/internal/pty"
-	"ssi/internal/sys"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/rexec"
 )
@@ -37,7 +38,7 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 			opts.Stdin = nil
 		}
 		opts.Surrogate = len(r.Env) == 0 // else it wants another view, which this process does not have
-		opts.Small = new(r.Complaint())
+		opts.Small, opts.Sent = new(r.Complaint()), early.Take()
 	}
 	if r.Attach || r.Wait {
 		opts.Waiting = func(cause string) {
@@ -46,8 +47,8 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 			}
 		}
 	}
-	if r.Pin { // the command inherits that; package signal leaves this one to the runtime
-		if _, err := sys.SetAction(rexec.SIGMIGRATE, sys.Ignore()); err != nil {
+	if r.Pin {
+		if err := invocation.Pin(); err != nil {
 			return 0, err
 		}
 	}

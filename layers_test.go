@@ -12,7 +12,7 @@ import (
 // never of its own line or above. A new package needs a place here. What stands
 // behind a # explains the line.
 const layers = `
-internal/id internal/retry internal/hostguard        # the identifiers; backoff; the kernel settings of a host
+internal/id internal/retry internal/hostguard internal/invocation   # the identifiers; backoff; the kernel settings of a host; the request for a command
 internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/proc internal/usock                         # a process in bytes; the sockets of unix(7)
 internal/api internal/call internal/config internal/expiry internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
@@ -77,7 +77,7 @@ init/boot                                            # from power-on to the role
 init/world init/bootdisk                             # the services of the distribution; kernels on the boot disk
 node/host                                            # what a node does for its machine
 libcluster                                           # the cluster's system calls, for programs of users
-applet                                               # commands
+applet applet/early                                  # commands; onnode before the other packages are initialised
 init init/install lab                                # PID 1; onto a Debian machine; a cluster on one machine
 node                                                 # puts a node together
 .                                                    # main: commands and roles
@@ -112,6 +112,8 @@ func mayImport(from, to string) error {
 	switch {
 	case from == "test/harness": // it drives labs and uses the other test helpers
 		return nil
+	case to == "applet/early" && from != ".":
+		return fmt.Errorf("it acts when it is imported, so only main may")
 	case schema(to):
 		if from == path.Dir(to) || layer(from) > layer(path.Dir(to)) {
 			return nil

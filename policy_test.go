@@ -18,6 +18,12 @@ const (
 	maxColumns = 119 // a tab has four
 	minDoc     = 200 // bytes of a package doc: less cannot say what it must
 	unsafePkg  = "internal/sys"
+
+	// onnode sends its request before the program is initialised (decision 0093). One file does that in an init
+	// function and keeps the result in a variable, and another has the system calls that it needs.
+	earlyFile      = "applet/early/early.go"
+	earlyVariable  = "sent"
+	earlyCallsFile = "internal/invocation/syscalls.go"
 )
 
 // Every package has one doc, in one file, that says more than its name.
@@ -90,7 +96,7 @@ func TestLineLengths(t *testing.T) {
 func TestNoInit(t *testing.T) {
 	for _, s := range sources(t) {
 		for _, decl := range s.file.Decls {
-			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.Name == "init" && !s.generated {
+			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.Name == "init" && !s.generated && s.path != earlyFile {
 				t.Errorf("%s has an init function: let main call what must be done", s.path)
 			}
 		}
@@ -102,7 +108,7 @@ func TestUnsafe(t *testing.T) {
 	raw := regexp.MustCompile(`^(unix|syscall)\.(Raw)?Syscall(6|9|NoError)?$`)
 	for _, s := range sources(t) {
 		_, foreign := s.imports()
-		if slices.Contains(foreign, "unsafe") && s.dir != unsafePkg && !s.generated && !s.test {
+		if slices.Contains(foreign, "unsafe") && s.dir != unsafePkg && s.path != earlyCallsFile && !s.generated && !s.test {
 			t.Errorf("%s imports unsafe; only %s may", s.path, unsafePkg)
 		}
 		for _, decl := range s.file.Comments {
@@ -110,7 +116,7 @@ func TestUnsafe(t *testing.T) {
 				t.Errorf("%s uses go:linkname", s.path)
 			}
 		}
-		if s.dir == unsafePkg || s.test {
+		if s.dir == unsafePkg || s.path == earlyCallsFile || s.test {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
@@ -150,6 +156,9 @@ func TestNoPackageState(t *testing.T) {
 				for _, spec := range g.Specs {
 					v := spec.(*ast.ValueSpec)
 					for i, name := range v.Names {
+						if s.path == earlyFile && name.Name == earlyVariable {
+							continue
+						}
 						if !constantVar(g, v, i) || written(pkgs[dir], name.Name) {
 							t.Errorf("%s: package variable %s: put it into a value that someone owns", s.path, name.Name)
 						}

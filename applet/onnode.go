@@ -17,6 +17,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/invocation"
 )
 
 // The statuses of a program that did not run, as in a shell, and of a node that
@@ -28,8 +29,9 @@ const (
 )
 
 // best is the word for the least loaded node.
-const best = "best"
+const best = api.BestNode
 
+// Package early sends the same request for the usual command lines; TestEarlyRequest compares the two.
 func newOnNode(env *Env) *cobra.Command {
 	var local, pin, noInput, shell bool
 	var dir string
@@ -153,11 +155,7 @@ func runOne(ctx context.Context, env *Env, req ExecRequest) error {
 
 // Complaint is how a failure of the request is told: with what to do about frequent mistakes.
 func (r *ExecRequest) Complaint() api.Complaint {
-	c := api.Complaint{Name: r.Name, NoDirectory: "; use -C DIR to choose another directory"}
-	if len(r.Argv) == 1 && strings.ContainsAny(r.Argv[0], " \t\n|&;<>$*") {
-		c.NoProgram = "; to run a shell command line, use sh -c '…'"
-	}
-	return c
+	return api.Complaint(invocation.ComplaintOf(r.Name, r.Argv))
 }
 
 // explain adds that to an error.

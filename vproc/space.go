@@ -149,6 +149,7 @@ func Open(c Config) (s *Space, err error) {
 	s.list = proctab.NewLocal(s.procs, reachable{peers{c.Cluster}})
 	s.list.Unreachable = reachable{peers{c.Cluster}}.others
 	s.list.Register(c.API)
+	c.API.Handle(api.ExecNode, api.With(s.handleNode))
 	s.openLeveller(c.API)
 	s.openLauncher(c.API)
 

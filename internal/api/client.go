@@ -76,12 +76,16 @@ func (c *Client) begin(ctx context.Context, method string, params any,
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", method, err)
 	}
-	stop = context.AfterFunc(ctx, func() { _ = c.conn.SetDeadline(time.Unix(1, 0)) })
+	stop = c.watch(ctx)
 	if err := writeMessage(c.conn, call{Method: method, Parameters: raw, More: more, Upgrade: upgrade}); err != nil {
 		stop()
 		return nil, lost(ctx, method, err)
 	}
 	return stop, nil
+}
+
+func (c *Client) watch(ctx context.Context) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { _ = c.conn.SetDeadline(time.Unix(1, 0)) })
 }
 
 func (c *Client) next(ctx context.Context, method string) (reply, error) {
@@ -144,6 +148,15 @@ func (c *Client) Upgrade(ctx context.Context, method string, params, result any)
 	if err != nil {
 		return nil, err
 	}
+	return c.finishUpgrade(ctx, method, result, stop)
+}
+
+// AwaitUpgrade is like Upgrade for a call that has already been sent.
+func (c *Client) AwaitUpgrade(ctx context.Context, method string, result any) (net.Conn, error) {
+	return c.finishUpgrade(ctx, method, result, c.watch(ctx))
+}
+
+func (c *Client) finishUpgrade(ctx context.Context, method string, result any, stop func() bool) (net.Conn, error) {
 	rep, err := c.next(ctx, method)
 	if !stop() && err == nil {
 		err = lost(ctx, method, ctx.Err())

@@ -63,6 +63,22 @@ func (c Complaint) Hint(status int, err error) string {
 	return ""
 }
 
+// ExecNode is the method that finds the node for a command. Every user may call it.
+const ExecNode = "ssi.exec.Node"
+
+// ExecNodeName is the parameters of ExecNode.
+type ExecNodeName struct {
+	Name string `json:"name"` // the name of a node, or BestNode
+}
+
+// BestNode is the name for the least loaded node. Choosing it counts as in ListLoads.Pick.
+const BestNode = "best"
+
+// ExecNodeReply is the answer to ExecNode. Package early accepts no other field.
+type ExecNodeReply struct {
+	Node id.Node `json:"node"`
+}
+
 // ExecResume is the method by which a caller goes on with its command after it has lost
 // the connection. It is called with "upgrade", like ExecRun.
 const ExecResume = "ssi.exec.Resume"

@@ -25,7 +25,7 @@ func methods() []method {
 		{MethodClusterRevoke, RevokeParams{}, RevokeReply{}}, {MethodClusterForce, ForceParams{}, ForceReply{}},
 		{MethodClusterRejoin, RejoinParams{}, RejoinReply{}}, {MethodClusterRotateCA, struct{}{}, RotateCAReply{}},
 		{ExecRun, ExecRequest{}, ExecReply{}}, {ExecResume, ExecResumption{}, struct{}{}},
-		{ExecRevoke, ExecRevocation{}, struct{}{}},
+		{ExecRevoke, ExecRevocation{}, struct{}{}}, {ExecNode, ExecNodeName{}, ExecNodeReply{}},
 		{MethodMachineList, MachineListParams{}, MachineListReply{}},
 		{MethodMachineAdd, MachineAddParams{}, MachineAddReply{}}, {MethodMachineNext, MachineNextParams{},
 			MachineNext{}}, {MethodMachineChange, MachineChangeParams{}, MachineReply{}},

@@ -209,6 +209,14 @@ func (l *Local) loads(ctx context.Context, c *api.Call, req api.ListLoads) error
 	return c.Reply(loads)
 }
 
+// Best picks the least loaded node for a new command. It returns false if no node has reported its load.
+func (l *Local) Best(ctx context.Context) (id.Node, bool) {
+	nodes, _ := l.scope("loads", 0, false) // fails only for a given node
+	loads := l.Loads(ctx, nodes, nodeTimeout(0))
+	l.picks.take(&loads, time.Now())
+	return loads.Best()
+}
+
 // Loads asks nodes for their loads and returns them in the order of their
 // numbers; one that does not answer within timeout has Error set.
 func (l *Local) Loads(ctx context.Context, nodes []id.Node, timeout time.Duration) api.Loads {

@@ -9,13 +9,13 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/invocation"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
@@ -85,7 +85,7 @@ func newCaller(o *Options) *caller {
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)
 	s.stderr, _ = o.Stderr.(*os.File)
-	if s.stdin != nil && isNull(s.stdin) {
+	if invocation.IsNull(s.stdin) {
 		s.stdin = nil
 	}
 	if s.stdin == nil { // also a nil *os.File
@@ -94,16 +94,6 @@ func newCaller(o *Options) *caller {
 		}
 	}
 	return s
-}
-
-// isNull reports whether f is /dev/null.
-func isNull(f *os.File) bool {
-	info, err := f.Stat()
-	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
-		return false
-	}
-	st, ok := info.Sys().(*syscall.Stat_t)
-	return ok && st.Rdev == unix.Mkdev(1, 3)
 }
 
 // run relays until the command has ended.

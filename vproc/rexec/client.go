@@ -2,14 +2,13 @@ package rexec
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -17,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/invocation"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
@@ -52,9 +52,11 @@ type Options struct {
 	// Waiting, if set, makes Run wait while Node is a member but cannot be reached. It is called once, with the cause,
 	// if that takes long.
 	Waiting func(cause string)
-	Stdin   io.Reader // nil for /dev/null; only an *os.File can be a terminal
-	Stdout  io.Writer // nil: discarded
-	Stderr  io.Writer // nil: discarded
+	// Sent, if set, is a request for these options that this process has already sent. Run takes over its connection.
+	Sent   *invocation.Sent
+	Stdin  io.Reader // nil for /dev/null; only an *os.File can be a terminal
+	Stdout io.Writer // nil: discarded
+	Stderr io.Writer // nil: discarded
 }
 
 // ExitStatus is how a command ended.
@@ -204,14 +206,21 @@ func (c *caller) fenced(ctx context.Context) bool {
 
 // upgrade calls a method of the node daemon that hands over the connection.
 func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
-	client, err := c.self.dial(ctx) // not timed, because the path lookup may wait for a shared root
+	sent := c.opts.Sent
+	c.opts.Sent = nil
+	client, err := c.connection(ctx, sent) // not timed, because the path lookup may wait for a shared root
 	if err != nil {
 		return nil, nil, err
 	}
 	ctx, cancel := retry.WithRunningTimeout(ctx, startTimeout, context.DeadlineExceeded)
 	defer cancel()
+	var conn net.Conn
 	reply := &api.ExecReply{}
-	conn, err := client.Upgrade(ctx, method, params, reply)
+	if sent != nil {
+		conn, err = client.AwaitUpgrade(ctx, method, reply)
+	} else {
+		conn, err = client.Upgrade(ctx, method, params, reply)
+	}
 	if err != nil {
 		_ = client.Close()
 		return nil, nil, err
@@ -219,84 +228,83 @@ func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Co
 	return conn, reply, nil
 }
 
+// connection returns the connection of sent, or a new one if that is nil.
+func (c *caller) connection(ctx context.Context, sent *invocation.Sent) (*api.Client, error) {
+	if sent == nil {
+		return c.self.dial(ctx)
+	}
+	return clientOf(os.NewFile(uintptr(sent.Socket), api.Socket))
+}
+
+// clientOf returns a client for a connection to the node daemon, and closes f.
+func clientOf(f *os.File) (*api.Client, error) {
+	defer func() { _ = f.Close() }()
+	conn, err := net.FileConn(f)
+	if err != nil {
+		return nil, err
+	}
+	return api.NewClient(conn.(*net.UnixConn)), nil
+}
+
 // prepare creates the request and the caller.
 func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if len(o.Argv) == 0 || o.Path != "" && !strings.Contains(o.Path, "/") {
 		return nil, nil, errno.New(errno.Invalid, "", 0, "no command given")
 	}
-	dir, err := o.Dir, error(nil)
-	if dir == "" {
-		if dir, err = workingDir(); err != nil {
-			return nil, nil, errno.New(errno.NotFound, "", 0, "working directory: %w", err)
-		}
+	c, req := newCaller(o), &api.ExecRequest{}
+	params, err := c.params()
+	if err != nil {
+		return nil, nil, errno.New(errno.NotFound, "", 0, "%w", err)
 	}
-	env := o.Env
-	if env == nil {
-		env = os.Environ()
-	}
-	req := &api.ExecRequest{Node: o.Node, Argv: protocol.JoinNUL(o.Argv), Path: []byte(o.Path),
-		Env: protocol.JoinNUL(env),
-		Dir: []byte(dir), Umask: umask(o.Surrogate), Wait: o.Waiting != nil}
-	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
-		req.Securebits = uint32(bits)
+	if err := json.Unmarshal(params, req); err != nil {
+		return nil, nil, err
 	}
 	if n := len(req.Argv) + len(req.Env); n > proc.MaxSpec {
 		return nil, nil, &Failure{Status: 126, Err: errno.New(errno.Full, "", o.Node,
 			"%s: argument list too long: %d bytes with the environment, at most %d", o.Argv[0], n, proc.MaxSpec)}
 	}
-	req.Token = make([]byte, protocol.TokenSize)
-	if _, err := unix.Getrandom(req.Token, 0); err != nil {
-		return nil, nil, fmt.Errorf("random bytes: %w", err)
+	if req.Term != nil {
+		c.useTerminal(req.Term)
+		c.inForeground = req.Files&protocol.Background == 0
+	} else if req.TTY != nil {
+		f, _ := os.OpenFile("/dev/tty", os.O_RDWR|unix.O_NONBLOCK|unix.O_NOCTTY, 0) // fails only after a hangup
+		c.useControllingTTY(f, req.TTY)
 	}
-	s := newCaller(o)
-	if s.stdin == nil && o.Stdin == nil {
-		req.Files |= protocol.NoStdin
-	}
-	if req.Small = o.Small; o.Surrogate {
-		req.Files |= protocol.AsSurrogate
-	}
-	if o.TTY == TTYAuto && isTerminal(s.stdin) && isTerminal(s.stdout) {
-		if err := s.useTerminal(req); err != nil {
-			return nil, nil, err
-		}
-	} else if o.TTY == TTYAuto {
-		s.openControllingTTY(req)
-	}
-	return req, s, nil
+	return req, c, nil
 }
 
-func isTerminal(f *os.File) bool { return f != nil && pty.IsTerminal(f) }
+// params returns the encoded request.
+func (c *caller) params() ([]byte, error) {
+	o := c.opts
+	if o.Sent != nil {
+		return o.Sent.Params, nil
+	}
+	command := invocation.Command{Node: int(o.Node), Argv: o.Argv, Env: o.Env, Path: o.Path, Dir: o.Dir,
+		Umask: int(umask(o.Surrogate)), Wait: o.Waiting != nil, Surrogate: o.Surrogate, NoInput: o.Stdin == nil,
+		Streams: [3]*os.File{c.stdin, c.stdout, c.stderr}, Terminal: o.TTY == TTYAuto,
+		Small: (*invocation.Complaint)(o.Small)}
+	if o.Env == nil {
+		command.Env = os.Environ()
+	}
+	return command.Params()
+}
 
-// useTerminal requests a terminal with the modes and size of stdin.
-func (c *caller) useTerminal(req *api.ExecRequest) error {
-	modes, err := pty.Modes(c.stdin)
+// useTerminal makes stdin the command's terminal, unless it has been hung up. It will get the modes t back.
+func (c *caller) useTerminal(t *api.Term) {
+	if modes, err := pty.Modes(c.stdin); err == nil {
+		c.term = stdio.NewRawTerminal(c.stdin, *protocol.Termios(*modes, t), c.self.foreground)
+	}
+}
+
+// useControllingTTY is like useTerminal for the controlling terminal f, which may be nil. It takes ownership of f.
+func (c *caller) useControllingTTY(f *os.File, t *api.TTY) (current *unix.Termios) {
+	modes, err := pty.Modes(f)
 	if err != nil {
-		return err
+		_ = f.Close()
+		return nil
 	}
-	c.term = stdio.NewRawTerminal(c.stdin, *modes, c.self.foreground)
-	req.Term = protocol.TermOf(modes)
-	if req.Term.Rows, req.Term.Cols, err = pty.Size(c.stdin); err != nil {
-		return err
-	}
-	_, foreign := pty.ForegroundGroup(c.stdin) // succeeds only for the controlling terminal
-	_, other := pty.ForegroundGroup(c.stdout)
-	req.Term.Controls = foreign == nil && other == nil
-	if c.stderr == nil || !isTerminal(c.stderr) {
-		req.Files |= protocol.SplitStderr
-	}
-	c.inForeground = pty.Foreground(c.stdin)
-	if !c.inForeground {
-		req.Files |= protocol.Background
-	}
-	return nil
-}
-
-// workingDir prefers the name in PWD, and needs no permission.
-func workingDir() (string, error) {
-	if dir, err := os.Getwd(); err == nil {
-		return dir, nil
-	}
-	return syscall.Getwd()
+	c.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &t.Term), c.self.foreground, c.send)
+	return modes
 }
 
 // umask returns this process's umask. If alone is set, it briefly changes the umask, which is faster than reading
@@ -314,31 +322,6 @@ func umask(alone bool) uint16 {
 		}
 	}
 	return 0o022
-}
-
-// openControllingTTY requests a copy of this process's controlling terminal, if it has one.
-func (c *caller) openControllingTTY(req *api.ExecRequest) {
-	f, err := os.OpenFile("/dev/tty", os.O_RDWR|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
-	if err != nil {
-		return
-	}
-	modes, err := pty.Modes(f)
-	if err != nil {
-		_ = f.Close()
-		return
-	}
-	c.tty = stdio.NewCallerTTY(f, *modes, c.self.foreground, c.send)
-	req.TTY = &api.TTY{Term: *protocol.TermOf(modes), Background: !pty.Foreground(f)}
-	req.TTY.Rows, req.TTY.Cols, _ = pty.Size(f)
-	own, err := pty.Device(f)
-	for i, file := range []*os.File{c.stdin, c.stdout, c.stderr} {
-		if file == nil || err != nil {
-			continue
-		}
-		if dev, err := pty.Device(file); err == nil && dev == own {
-			req.TTY.Files |= 1 << i
-		}
-	}
 }
 
 // confirmTTY records whether the command got a controlling terminal; the first version of ssi provides none. If the

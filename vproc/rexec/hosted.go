@@ -26,7 +26,6 @@ import (
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
-	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/surrogate"
 )
 
@@ -228,16 +227,15 @@ func (h *hostedCaller) makeCaller(stream *resume.Stream) {
 			s.wanted = make(chan struct{}, 1)
 		}
 	}
-	if modes, err := pty.Modes(h.files[0]); err == nil && h.Term != nil {
-		s.term = stdio.NewRawTerminal(s.stdin, *protocol.Termios(*modes, h.Term), s.self.foreground)
-		s.inForeground = s.self.foreground(s.stdin)
+	if h.Term != nil {
+		s.useTerminal(h.Term)
+		s.inForeground = s.term != nil && s.self.foreground(s.stdin)
 	}
 	if h.TTY == nil {
 		return
 	}
 	f, _ := h.p.Terminal() // fails only after a hangup
-	if modes, err := pty.Modes(f); err == nil {
-		s.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
+	if modes := s.useControllingTTY(f, h.TTY); modes != nil {
 		hasRun := h.Migrated || at.Received > 0 // otherwise another process, such as a pager, has changed the modes
 		s.tty.Inherited, s.tty.Changed = h.Migrated, hasRun && *modes != s.tty.Original
 		s.tty.Journal = h.state
@@ -302,12 +300,7 @@ func (h *hostedCaller) dial(context.Context) (*api.Client, error) {
 	if err != nil {
 		return nil, errno.New(errno.Unavailable, api.OpConnect, 0, "%w", err)
 	}
-	defer func() { _ = f.Close() }()
-	conn, err := net.FileConn(f)
-	if err != nil {
-		return nil, err
-	}
-	return api.NewClient(conn.(*net.UnixConn)), nil
+	return clientOf(f)
 }
 
 // recordSignal implements surrogate.Hooks.Signal.

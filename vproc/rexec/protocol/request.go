@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/invocation"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
 	"ssi/internal/wire"
@@ -18,10 +19,10 @@ import (
 
 // Bits of Request.Files and api.ExecRequest.Files.
 const (
-	NoStdin     = 1 << 0
-	SplitStderr = 1 << 1
-	Background  = 1 << 2 // only with a terminal: the caller is in the background
-	AsSurrogate = 1 << 3 // only to the caller's node: the command should take the caller's identity
+	NoStdin     = invocation.NoStdin
+	SplitStderr = invocation.SplitStderr
+	Background  = invocation.Background
+	AsSurrogate = invocation.AsSurrogate
 	hasSession  = 1 << 6 // only between nodes: a Session follows
 	hasTerm     = 1 << 7 // only between nodes: a terminal follows
 )

@@ -10,6 +10,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/invocation"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
@@ -17,7 +18,7 @@ import (
 )
 
 // TokenSize is the length of a token in bytes.
-const TokenSize = 16
+const TokenSize = invocation.TokenSize
 
 // Session identifies a command that outlives its connections. Only its caller may resume it. The caller's node uses
 // the PID and pidfd inode to check that the caller is alive.
