@@ -41,6 +41,9 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 		return err
 	}
 	more := u.beyond(k.Own.plus(k.Children))
+	if runTime(pid) >= u.time() { // k is rounded down to ticks
+		more = Usage{MaxRSS: u.MaxRSS}
+	}
 	if _, has := l.uncounted(pid); has || more.time() >= leastBooked {
 		err = l.book(pid, Account{Own: more})
 	}
@@ -61,6 +64,14 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 	defer func() { _ = lock.Close() }()
 	p.trace(ctx, end, patience)
 	return err
+}
+
+// runTime returns the exact CPU time of a process, or 0; see clock_getcpuclockid(3).
+func runTime(pid int) time.Duration {
+	const scheduler = 2 // CPUCLOCK_SCHED in include/linux/posix-timers_types.h
+	var t unix.Timespec
+	_ = unix.ClockGettime(int32(^pid<<3|scheduler), &t)
+	return time.Duration(t.Nano())
 }
 
 // Spare waits until Deliver does not trace a process, and keeps it from that until done is called: for who wants to
