@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,14 +18,34 @@ import (
 // Shed has it give up what execve(2) has left of the process, and take a name. The descriptors in keep, a
 // result of Lockable, stay open.
 func (p *Process) Shed(name string, keep ...int) error {
-	return p.do(func(t *tracee) error {
-		for which := range 3 {
-			_, _ = t.call(unix.SYS_SETITIMER, which, inject.Bytes(unix.Itimerval{}), 0)
+	return p.do(func(t *tracee) error { return t.shed(name, keep) })
+}
+
+// shedDelay is how long ShedSoon may wait.
+const shedDelay = 10 * time.Millisecond
+
+// ShedSoon is like Shed, but takes effect only before the next request other than Exit, or after shedDelay. The
+// surrogate of a brief command is thus spared the work.
+func (p *Process) ShedSoon(name string) {
+	p.turn.Lock()
+	defer p.turn.Unlock()
+	p.unshed = name
+	time.AfterFunc(shedDelay, func() {
+		p.turn.Lock()
+		due := p.unshed != ""
+		if p.turn.Unlock(); due {
+			_ = p.do(func(*tracee) error { return nil }) // it fails after the end
 		}
-		_, _ = t.call(unix.SYS_CHDIR, []byte("/\x00"))
-		_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_NAME, fmt.Appendf(nil, "%.15s\x00", name))
-		return t.closeExcept(keep)
 	})
+}
+
+func (t *tracee) shed(name string, keep []int) error {
+	for which := range 3 {
+		_, _ = t.call(unix.SYS_SETITIMER, which, inject.Bytes(unix.Itimerval{}), 0)
+	}
+	_, _ = t.call(unix.SYS_CHDIR, []byte("/\x00"))
+	_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_NAME, fmt.Appendf(nil, "%.15s\x00", name))
+	return t.closeExcept(keep)
 }
 
 // Terminal opens its controlling terminal, for the caller.
@@ -137,6 +158,9 @@ func (p *Process) Signal(sig unix.Signal) {
 // Exit ends it as wait(2) is to tell, but without a core dump, and returns when its parent can know. The
 // signals that it has not taken yet are left for Next.
 func (p *Process) Exit(ws unix.WaitStatus) {
+	p.turn.Lock()
+	p.unshed = ""
+	p.turn.Unlock()
 	_ = p.do(func(t *tracee) error {
 		pending, _ := sys.PendingSignals(t.PID, true) // else it was killed
 		for _, info := range pending {
@@ -148,8 +172,11 @@ func (p *Process) Exit(ws unix.WaitStatus) {
 			_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
 			_, code = t.raise(ws.Signal(), ws.Signal()), 128+int(ws.Signal())
 		}
-		if !t.over {
-			_, _ = t.call(unix.SYS_EXIT_GROUP, code)
+		if !t.over && t.aim(unix.SYS_EXIT_GROUP, [6]uint64{uint64(code)}) == nil {
+			for !t.over { // it may first report a stop
+				_ = unix.PtraceCont(t.PID, 0) // else it was killed
+				_, _ = t.await()
+			}
 		}
 		return nil
 	})

@@ -39,6 +39,7 @@ type Process struct {
 
 	turn   sync.Mutex
 	orders chan func(*tracee) // of capacity 1
+	unshed string             // the argument of ShedSoon, until it takes effect; guarded by turn
 
 	mu      sync.Mutex
 	signals [][]byte      // siginfo_t
@@ -55,17 +56,21 @@ type Hooks struct {
 	Signal func(info []byte, take func(*unix.Siginfo)) bool
 	// ForwardStop makes Next return SIGSTOP if the surrogate is already stopped. The signal was meant for its process.
 	ForwardStop bool
+	// Handoff, if set, provides the process and its tracer. Hold waits for that.
+	Handoff *Handoff
 }
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow.
 func Hold(pid int, hooks Hooks) (*Process, error) {
-	if !Is(pid) {
+	if hooks.Handoff != nil && !<-hooks.Handoff.ready {
+		return nil, ErrRefused
+	} else if hooks.Handoff == nil && !Is(pid) {
 		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}
 	p := &Process{PID: pid, confined: HasOwnFilter(pid), hooks: hooks, done: make(chan struct{}),
 		orders: make(chan func(*tracee), 1), more: make(chan struct{}, 1), stopping: make(chan struct{})}
 	held := make(chan error)
-	go func() {
+	trace := func() {
 		defer close(p.done)
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
@@ -76,7 +81,12 @@ func Hold(pid int, hooks Hooks) (*Process, error) {
 		if held <- err; err == nil {
 			t.run()
 		}
-	}()
+	}
+	if hooks.Handoff != nil {
+		hooks.Handoff.work <- trace
+	} else {
+		go trace()
+	}
 	if err := <-held; err != nil {
 		return nil, fmt.Errorf("surrogate %d: %w", pid, err)
 	}
@@ -103,9 +113,16 @@ func (p *Process) reap() {
 func (p *Process) do(f func(*tracee) error) error {
 	p.turn.Lock()
 	defer p.turn.Unlock()
-	result := make(chan error, 1)
+	result, name := make(chan error, 1), p.unshed
+	p.unshed = ""
+	order := func(t *tracee) {
+		if name != "" {
+			_ = t.shed(name, nil) // fails only if the process was killed
+		}
+		result <- f(t)
+	}
 	select {
-	case p.orders <- func(t *tracee) { result <- f(t) }:
+	case p.orders <- order:
 	case <-p.stopping:
 	}
 	p.tracer.Interrupt(func() bool { return len(p.orders) == 0 })

@@ -301,3 +301,16 @@ func TestOnlySurrogatesAreHeld(t *testing.T) {
 		t.Error("a test is held")
 	}
 }
+
+// TestShedSoon: the surrogate sheds before another request, and by itself if none comes.
+func TestShedSoon(t *testing.T) {
+	name := func(pid int) string { b, _ := proc.File(pid, "comm"); return string(b) }
+	pid, _ := begin(t)
+	p := hold(t, pid)
+	p.ShedSoon("first")
+	if p.Continue(); name(pid) != "first\n" {
+		t.Errorf("after a request, its name is %q", name(pid))
+	}
+	p.ShedSoon("second")
+	testkit.Eventually(t, "the second name", func() bool { return name(pid) == "second\n" })
+}

@@ -45,19 +45,34 @@ func attach(p *Process) (t *tracee, err error) {
 	if t.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		return nil, err
 	}
-	if err := seize(p.PID); err != nil {
+	if p.hooks.Handoff != nil {
+		err = t.adopt()
+	} else if err = seize(p.PID); err != nil {
 		return nil, errors.Join(err, unix.Close(t.pidfd))
+	} else {
+		err = cmp.Or(t.halt(), t.filtered(false), t.load())
 	}
-	if err = cmp.Or(t.halt(), t.filtered(false), t.load()); err != nil {
+	if err != nil {
 		_, _ = unix.PtraceDetach(p.PID), unix.Close(t.pidfd)
 		return nil, err
 	}
-	if t.takeHandledSignal(); t.stopped && p.hooks.ForwardStop {
+	t.takeHandledSignal()
+	if h := p.hooks.Handoff; p.hooks.ForwardStop && (t.stopped || h != nil && h.stopped) {
 		info := make([]byte, sys.SiginfoSize)
 		binary.NativeEndian.PutUint32(info, uint32(unix.SIGSTOP))
 		t.caught(info)
 	}
 	return t, nil
+}
+
+// adopt takes over the process of a Handoff. If that was killed, run finds its end.
+func (t *tracee) adopt() error {
+	is := Is(t.PID)
+	if alive := t.load() == nil; alive && !is {
+		return errors.New("it has executed an unexpected program")
+	}
+	_ = t.filtered(false) // fails only if the process was killed
+	return nil
 }
 
 // seize waits for another tracer: until here it has had none, and a role may have taken it for the process that it
