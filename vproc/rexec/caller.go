@@ -331,9 +331,12 @@ func (c *caller) frames() func() (k protocol.Kind, data []byte, recorded bool, e
 	return func() (k protocol.Kind, data []byte, recorded bool, err error) {
 		if recorded = left.Len() > len(unhandled); left.Len() > 0 {
 			k, data, err = replay.Next()
-		} else {
-			k, data, err = c.link().next()
+			return k, data, recorded, err
 		}
+		if c.hosted != nil { // see asUser
+			poll.KeepPolling()
+		}
+		k, data, err = c.link().next()
 		return k, data, recorded, err
 	}
 }

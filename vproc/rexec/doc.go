@@ -50,7 +50,8 @@
 //
 // A caller with Options.Small usually does not keep running. Its process shrinks to a minimal surrogate (package
 // surrogate), and rexecd runs the same caller code on its behalf (callerProcess). A journal lets a restarted rexecd
-// continue.
+// continue. The command starts as soon as rexecd traces the caller, while that is still shrinking (hosted_shrink.go).
+// Package early may have sent the request before Run is called (Options.Sent).
 //
 // # Migration
 //
@@ -121,7 +122,7 @@
 //
 //   - handlers.mu guards the tables of a Server, or of all components of a Daemon, including those in packages
 //     migrate and stdio. It is acquired before nodeLink.mu, which guards process locations.
-//   - hangups.mu, control.mu, pinTable.mu and streamPool.mu are leaf locks.
+//   - hangups.mu, control.mu, pinTable.mu, streamPool.mu and viewCache.mu are leaf locks.
 //   - command.attachMu, command.wmu and caller.wmu are held while writing frames. caller.wmu is also held while the
 //     command migrates.
 //   - command.announceMu is held from announcing a migration until announcing its end. It is acquired before

@@ -2,13 +2,16 @@ package rexec
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
+	"ssi/internal/resume"
 	"ssi/internal/testkit"
 	"ssi/vproc/rexec/protocol"
 )
@@ -52,4 +55,25 @@ func TestLateFrameOfPreviousCommand(t *testing.T) {
 	}
 	_ = near.Close()
 	<-done
+}
+
+// writeLog records each write.
+type writeLog [][]byte
+
+func (w *writeLog) Write(b []byte) (int, error) {
+	*w = append(*w, bytes.Clone(b))
+	return len(b), nil
+}
+
+// Frames that have arrived together leave in one write, and none waits for an incomplete one.
+func TestCopyFramesBatches(t *testing.T) {
+	exit, closed := protocol.ExitFrame(0), protocol.Frame(protocol.KindClosed)
+	large := protocol.Frame(protocol.KindStdout, make([]byte, 4000)...)
+	first := slices.Concat(exit, closed)
+	var got writeLog
+	err := copyFrames(&got, io.MultiReader(bytes.NewReader(slices.Concat(first, large[:9])),
+		bytes.NewReader(large[9:]), bytes.NewReader(slices.Concat(exit, []byte{0, 0, 0, 0}))))
+	if !errors.Is(err, resume.ErrFrame) || !slices.EqualFunc(got, writeLog{first, large, exit}, bytes.Equal) {
+		t.Errorf("writes %x, error %v", got, err)
+	}
 }

@@ -80,7 +80,9 @@ func (ch *callerHost) begin(j *journal, known [][]byte, conn net.Conn) *hostedCa
 	ch.byPID[j.PID] = h
 	ch.mu.Unlock()
 	ch.tasks.Go(func() {
-		if err := h.serve(conn); err != nil {
+		if err := h.serve(conn); errors.Is(err, surrogate.ErrRefused) {
+			j.drop()
+		} else if err != nil {
 			ch.log.Error("cannot host a surrogate's caller; killing the surrogate",
 				"op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
@@ -128,21 +130,24 @@ func (h *hostedCaller) serve(conn net.Conn) (err error) {
 	defer quiet()
 	var firstSignal uint64
 	h.unsent, firstSignal = h.state.Signals()
-	h.p, err = surrogate.Hold(int(h.PID),
-		surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal, ForwardStop: h.departed})
+	h.p, err = surrogate.Hold(int(h.PID), surrogate.Hooks{Ended: h.surrogateEnded, Signal: h.recordSignal,
+		ForwardStop: h.departed || h.handoff != nil, Handoff: h.handoff})
 	h.held <- err == nil
 	if conn != nil && err != nil {
 		_ = conn.Close()
 	} else if conn != nil {
-		_, _ = conn.Write([]byte{1}) // see shrinkRequest; on failure the caller reconnects
-		_ = stream.Attach(conn, 0)   // cannot fail, since nothing was sent
+		_, _ = conn.Write([]byte{shrinkDone}) // on failure the caller reconnects
+		_ = stream.Attach(conn, 0)            // cannot fail, since nothing was sent
 	}
 	if err == nil {
 		if !h.Migrated { // a process that has migrated took its locks along
 			h.kept = surrogate.Lockable(int(h.PID), h.LockedStream)
 		}
-		// fails only if the process was killed
-		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...)
+		if name := filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)); h.handoff != nil && len(h.kept) == 0 {
+			h.p.ShedSoon(name)
+		} else {
+			_ = h.p.Shed(name, h.kept...) // fails only if the process was killed
+		}
 		if len(h.kept) > 0 {
 			h.p.BeforeDeath(h.killCommandFirst)
 		}

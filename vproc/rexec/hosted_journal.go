@@ -17,6 +17,7 @@ import (
 	"ssi/vproc/rexec/persist"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/surrogate"
 )
 
 // restoreProgress initializes a new caller from a journal.
@@ -40,6 +41,8 @@ func (c *caller) recordFrame(k protocol.Kind) {
 // release e6d5524d must be able to read the first.
 type journal struct {
 	departed bool // this rexecd, not an earlier one, migrated the process from here
+	// handoff is set if this rexecd is turning a caller into the surrogate.
+	handoff *surrogate.Handoff
 
 	protocol.CallerInfo
 	memfd *os.File // a summary of state, then the CallerInfo as JSON
@@ -88,7 +91,7 @@ func (js *journalStore) create(c protocol.CallerInfo, opening *api.ExecRequest, 
 		if has {
 			j.files[stream], failed = open(stream)
 		} else {
-			j.files[stream], failed = os.OpenFile(os.DevNull, os.O_RDWR, 0)
+			j.files[stream], failed = openNull()
 		}
 		err = cmp.Or(err, failed)
 	}
@@ -138,12 +141,21 @@ func (js *journalStore) keep(j *journal, p protocol.Progress, state []*os.File) 
 // closeStreams replaces streams with /dev/null. If that fails, they stay open until the journal is dropped.
 func (j *journal) closeStreams(streams ...int) {
 	for _, stream := range streams {
-		if null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0); err == nil {
+		if null, err := openNull(); err == nil {
 			j.state.Release(j.files[stream])
 			_, j.files[stream] = j.files[stream].Close(), null
 		}
 	}
 	_ = j.box.Replace(j.all()...)
+}
+
+// openNull opens /dev/null. Unlike os.Open, it does not try to add the file to the poller.
+func openNull() (*os.File, error) {
+	fd, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: os.DevNull, Err: err}
+	}
+	return os.NewFile(uintptr(fd), os.DevNull), nil
 }
 
 func (j *journal) all() []*os.File { return append([]*os.File{j.memfd, j.pidfd}, j.files[:]...) }

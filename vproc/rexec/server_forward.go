@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"io"
@@ -85,11 +86,8 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 	defer s.leave(f, &s.streams)
 	command, err := s.daemon.openDaemon(from)
 	if err == nil {
-		_, err = command.Write(head)
-	}
-	if err == nil {
 		_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
-		_, err = io.CopyN(command, conn, rest)
+		err = copyOpening(command, conn, head, rest)
 	}
 	if err != nil {
 		if command != nil {
@@ -119,6 +117,19 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 	return err == nil && free
 }
 
+// copyOpening sends head and then rest bytes from conn, usually with one write.
+func copyOpening(command, conn net.Conn, head []byte, rest int64) error {
+	b := append(head[:len(head):len(head)], make([]byte, min(rest, maxHeader))...)
+	if _, err := io.ReadFull(conn, b[len(head):]); err != nil {
+		return err
+	}
+	if _, err := command.Write(b); err != nil || rest <= maxHeader {
+		return err
+	}
+	_, err := io.CopyN(command, conn, rest-maxHeader)
+	return err
+}
+
 // toCommand copies frames to a command until its caller has closed.
 func toCommand(command, conn net.Conn) error {
 	in := protocol.FrameReader{R: conn}
@@ -132,4 +143,38 @@ func toCommand(command, conn net.Conn) error {
 			return nil
 		}
 	}
+}
+
+// copyFrames copies whole frames from one connection to another. Small frames that have arrived together, like those
+// that report an exit, leave together.
+func copyFrames(to io.Writer, from io.Reader) error {
+	const batchSize = 512
+	buffered := bufio.NewReaderSize(from, batchSize)
+	in, batch := protocol.FrameReader{R: buffered}, []byte(nil)
+	for {
+		_, _, err := in.Next()
+		switch {
+		case err != nil:
+		case len(in.Whole()) <= batchSize && hasFrame(buffered):
+			batch = append(batch, in.Whole()...)
+		case batch == nil:
+			_, err = to.Write(in.Whole())
+		default:
+			_, err = to.Write(append(batch, in.Whole()...))
+			batch = nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// hasFrame reports whether a valid frame can be read without waiting.
+func hasFrame(r *bufio.Reader) bool {
+	b, _ := r.Peek(r.Buffered()) // cannot fail
+	if len(b) < protocol.HeadSize {
+		return false
+	}
+	_, err := protocol.ValidKind(b)
+	return err == nil && int(binary.BigEndian.Uint32(b)&0xffffff) <= len(b)-protocol.HeadSize
 }

@@ -26,9 +26,12 @@ type lockWatch struct {
 	reader  sync.WaitGroup
 }
 
+// mayHaveLocks returns false if a process certainly has no locks, or its PID is unknown.
+func mayHaveLocks(pid int32) bool { return pid != 0 && len(lockCandidates(int(pid))) > 0 }
+
 // watchLocks returns nil if a caller certainly has no locks.
 func (s *Server) watchLocks(node id.Node, session protocol.Session) *lockWatch {
-	if session.Caller == 0 || len(lockCandidates(int(session.Caller))) == 0 {
+	if !mayHaveLocks(session.Caller) {
 		return nil
 	}
 	conn, err := s.daemon.dial(protocol.ConnLocks, node)
@@ -40,7 +43,10 @@ func (s *Server) watchLocks(node id.Node, session protocol.Session) *lockWatch {
 }
 
 // addLocks starts the watch and adds the caller's locks to the request that starts its command.
-func (r *relay) addLocks(req *protocol.Request) (err error) {
+func (r *relay) addLocks(req *protocol.Request, mayHaveLocks bool) (err error) {
+	if !mayHaveLocks {
+		return nil
+	}
 	for range startTries { // the successor of a killed rexecd answers
 		r.locks = r.s.watchLocks(r.node, req.Session)
 		if err = r.locks.addTo(req); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"io"
 	"net"
 	"os"
 	"sync"
@@ -243,6 +242,9 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	local, err := agree()
 	if err != nil {
 		if !r.reconnecting.Load() && !surrogate.Is(int(r.identity.PID)) { // otherwise the caller connects again
+			if r.identity.PID != 0 && r.waker.exitsWithin(protocol.GraceTimeout) {
+				_, _ = r.remote.Write(r.ownFrame(protocol.KindKilled))
+			}
 			r.sendClosed()
 		}
 		_ = r.remote.Close()
@@ -455,18 +457,5 @@ func (r *relay) watchRelative(pid int32, done <-chan struct{}) {
 	defer r.closeMu.Unlock()
 	if !r.callerClosed.Load() {
 		_, _ = r.remote.Write(r.ownFrame(protocol.KindGone, binary.BigEndian.AppendUint32(nil, uint32(pid))...))
-	}
-}
-
-// copyFrames copies whole frames from one connection to another.
-func copyFrames(to io.Writer, from io.Reader) error {
-	in := protocol.FrameReader{R: from}
-	for {
-		if _, _, err := in.Next(); err != nil {
-			return err
-		}
-		if _, err := to.Write(in.Whole()); err != nil {
-			return err
-		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -31,6 +32,10 @@ const (
 
 // HandleAPI serves the method api.ExecRun.
 func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecRequest) error {
+	var scan sync.WaitGroup
+	defer scan.Wait()
+	candidates := make(chan bool, 1)
+	scan.Go(func() { candidates <- mayHaveLocks(call.Peer.PID) }) // it takes as long as requestOf
 	req, err := s.requestOf(call, &in)
 	if err != nil {
 		return err
@@ -49,7 +54,7 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
 		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
 	}
-	return s.relay(ctx, call, node, req, &in)
+	return s.relay(ctx, call, node, req, &in, <-candidates)
 }
 
 // requestOf builds a request from the caller's parameters and its credentials as reported by the kernel.

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +18,7 @@ import (
 
 // relay runs req on a node for the caller of call.
 func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *protocol.Request,
-	in *api.ExecRequest) error {
+	in *api.ExecRequest, mayHaveLocks bool) error {
 	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, starting: true,
 		failState: newFailState()}
 	if in.Small != nil { // it becomes a surrogate even if the command gets a new PID
@@ -38,21 +39,23 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	defer cancel()
 	mayStart := in.Again
 	defer func() { r.locks.end(!mayStart) }()
-	if err := r.addLocks(req); errors.Is(err, errTooManyLocks) {
+	if err := r.addLocks(req, mayHaveLocks); errors.Is(err, errTooManyLocks) {
 		return errno.New(errno.Full, "", s.c.Node, "%w (the limit is %d); take them in the command",
 			err, maxCallerLocks)
 	} else if err != nil {
 		return errno.New(errno.Unavailable, "", s.c.Node, "list the inherited locks: %w", err)
 	}
-	var hosted net.Conn
+	var shrink *shrinking
 	r.beforeSend = sync.OnceValue(func() (err error) {
 		if mayStart = true; r.resumable {
-			hosted, err = s.shrink(ctx, call, in, req, r.locks == nil || r.locks.ended)
+			shrink, err = s.newShrinking(call, in, req, r.locks == nil || r.locks.ended)
 		}
-		return err
+		return cmp.Or(err, shrink.hold(ctx))
 	})
 	if err := r.open(ctx, req); err != nil {
-		if hosted != nil { // it reconnects, and repeats the request
+		if hosted, left := shrink.finish(); left != nil {
+			return err
+		} else if hosted != nil { // it reconnects, and repeats the request
 			_ = hosted.Close()
 			return err
 		}
@@ -66,8 +69,8 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 		return s.retryLater(call, node, in, err)
 	}
 	return r.serve(call, func() (net.Conn, error) {
-		if hosted != nil {
-			return hosted, nil
+		if hosted, err := shrink.finish(); hosted != nil || err != nil {
+			return hosted, err
 		}
 		return call.Upgrade(api.ExecReply{Lasting: r.resumable, Incarnations: r.incarnations})
 	})

@@ -74,3 +74,8 @@ func WaitExit(pid int32, done <-chan struct{}) bool {
 		return is
 	}
 }
+
+// KeepPolling must precede a read from a connection on a locked thread, if latency matters. When such a goroutine
+// blocks, the runtime starts no thread to poll the network while another one is in a system call, as a tracer is
+// (handoffp in runtime/proc.go). Data would then wait for up to 10 ms. The thread that runs a new goroutine does poll.
+func KeepPolling() { go func() {}() }
