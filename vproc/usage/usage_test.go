@@ -239,3 +239,21 @@ func TestEntryOfAnEarlierProcess(t *testing.T) {
 		t.Errorf("%+v", more)
 	}
 }
+
+// Time that the kernel has counted is not booked again, although /proc shows it only in ticks.
+func TestBriefCommandIsNotBooked(t *testing.T) {
+	child := exec.Command("sleep", "100")
+	testkit.Must(t, child.Start())
+	defer func() { _, _ = child.Process.Kill(), child.Wait() }()
+	l, pid := ledger(t.TempDir()), child.Process.Pid
+	for i := 0; runTime(pid) < leastBooked && i < 1e6; i++ { // each stop costs it some time
+		testkit.Must(t, unix.Kill(pid, unix.SIGSTOP))
+		testkit.Must(t, unix.Kill(pid, unix.SIGCONT))
+	}
+	for _, used := range []time.Duration{leastBooked, time.Minute} {
+		testkit.Must(t, l.deliver(t.Context(), pid, 0, Usage{User: used}, func() {}, 0))
+		if _, booked := l.uncounted(pid); booked != (used == time.Minute) {
+			t.Errorf("a command that used %v: booked is %v", used, booked)
+		}
+	}
+}
