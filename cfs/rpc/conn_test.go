@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Only a batch that directly follows another is delayed for longer, and the delay does not grow.
+// The delay doubles while batches follow each other, up to a limit, and is short again after a pause.
 func TestBatchDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
@@ -15,7 +15,8 @@ func TestBatchDelay(t *testing.T) {
 		defer sender.Close()
 		defer receiver.Close()
 		for i, step := range []struct{ idle, want time.Duration }{
-			{time.Second, batchTime}, {0, busyBatchTime}, {0, busyBatchTime}, {time.Second, batchTime},
+			{time.Second, batchTime}, {0, 2 * batchTime}, {streamGap, 4 * batchTime}, {0, 8 * batchTime},
+			{0, 16 * batchTime}, {0, maxBatchTime}, {0, maxBatchTime}, {streamGap + 1, batchTime},
 		} {
 			<-time.After(step.idle) // advances the fake clock
 			began := time.Now()
