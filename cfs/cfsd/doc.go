@@ -30,6 +30,10 @@
 // (stall.go), the daemon no longer waits for that server (export.go) and reports the disk to the node daemon. For this
 // each server has up to three more goroutines: one watches the disk, one probes it, and one waits for the lock.
 //
+// # Priority
+//
+// The daemon runs at niceValue in a session of its own, because programs wait for it (priority.go).
+//
 // # Shutdown
 //
 // SIGTERM has the same effect as a crash, unless the machine is shutting down (keeper.EndMark). In that case the

@@ -66,6 +66,9 @@ const ballastSize = 16 << 20
 func Run(log *slog.Logger, stateDir string) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors)
 	defer runtime.KeepAlive(make([]byte, ballastSize))
+	if err := raisePriority(); err != nil {
+		log.Info("serving files without a raised CPU priority", "op", "cfs", "err", err)
+	}
 	if err := run(log, stateDir); err != nil {
 		log.Error("the cfs daemon failed", "op", "cfs", "err", err)
 		return 1
