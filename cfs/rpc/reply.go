@@ -52,7 +52,7 @@ type Entry struct {
 	Attr  Attr
 	Next  uint64     // List: the Offset that goes on after it
 	Token token.Mode // the client holds that from now on; None: as before
-	// These come with a Token, and with Stat.
+	// These come with a Token, and with Stat. Without a token, Others in a listing is only a hint, and may be missing.
 	Traits Traits
 	Others Use // of other nodes
 }

@@ -64,7 +64,7 @@ const (
 	Statfs   // Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes
 	TestLock // File, Lock: Lock
-	SetLock  // File, Lock, UID, Flags (Wait, or Inherit with Offset)
+	SetLock  // File, Lock, UID, Flags (Wait, Granted, or Inherit with Offset)
 	Cancel   // Offset (the Tag of a SetLock that waits); no answer
 	Report   // Data, an api.CFSServer in JSON
 	Who      // Name (a path): Data, a list of api.CFSUser in JSON
@@ -97,6 +97,8 @@ const (
 	Wait   = 1
 	// Inherit asks for a lock beside the one that has the PID Offset.
 	Inherit = 2
+	// Granted reports a lock that the client has set or removed by itself; see LocalLocks. It has no answer.
+	Granted = 4
 )
 
 // Confirms is the Length of an Fsync whose Offset identifies the last loss that the client knows for the file. The

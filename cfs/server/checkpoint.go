@@ -87,7 +87,11 @@ func (s *Server) fsync(l *link, r *rpc.Request) {
 	if r.Flags&1 != 0 {
 		flush = unix.Fdatasync
 	}
-	s.background(l, r, func(reply *rpc.Reply) error {
+	start := s.backgroundUnlessQuick
+	if shared {
+		start = s.background
+	}
+	start(l, r, func(reply *rpc.Reply) error {
 		var err error
 		if shared {
 			err = s.checkpoint()

@@ -67,13 +67,14 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 // offer adds the read token to an entry that was made under Server.mu, if that is free. A directory's comes with its
 // changed names; who may write by mmap(2) takes none.
 func (s *Server) offer(l *link, dir *file, e *rpc.Entry) {
+	e.Others = s.uses(e.File, l.session)
 	if e.File == "" || rpc.Type(e.File) == unix.S_IFDIR || l.uses[e.File]&rpc.Writing != 0 ||
 		s.mappings.damaged(e.File) || !s.tokens.TryAcquire(l.node, e.File, token.Read) {
 		return
 	}
 	// By its name: to open it would cost more than all the rest. After an error it has none.
 	xattrs, _ := sized(func(b []byte) (int, error) { return unix.Llistxattr(dir.path()+"/"+e.Name, b) })
-	e.Token, e.Traits, e.Others = token.Read, e.Traits|xattrTraits(xattrs), s.uses(e.File, l.session)
+	e.Token, e.Traits = token.Read, e.Traits|xattrTraits(xattrs)
 }
 
 // list answers List. The offsets are those of the file system, which hold while names come and go.

@@ -18,6 +18,9 @@
 // clients have replayed their changes in stamp order and reclaimed what they hold (recovery.go). A server whose disk
 // fails may stop responding, so that clients retain their changes for the next server (loss.go).
 //
+// A client may grant the locks on a file that no other node has open, and report them later (rpc.LocalLocks). The
+// server defers the lock requests of a node whose open that client cannot know of (locks_deferred.go).
+//
 // A snapshot is an archive of the tree at one point in time. While sending a snapshot, the server copies any data that
 // a change is about to destroy (snapshot_keep.go). If the copy is not possible, the snapshot fails and the change
 // proceeds.
@@ -25,11 +28,13 @@
 // # Goroutines and locks
 //
 // Run performs checkpoints and removes orphans. Serve processes a client's requests in order. It hands work that
-// blocks on the disk to other goroutines and waits for them before returning.
+// blocks on the disk to other goroutines and waits for them before returning. A quick fsync runs in the goroutine
+// that reads, and another one takes over if it is slow after all (inline.go).
 //
 // Server.mu guards all tables. It is held while reading or changing names and attributes, but never during data I/O,
-// syncing or network I/O. Server.syncing serialises checkpoints and is acquired before Server.mu. files.mu is a leaf
-// lock. The snapshot locks are acquired without Server.mu: snapshot.working, inode.mu, snapshot.mu.
+// syncing or network I/O. Server.syncing serialises checkpoints and is acquired before Server.mu. files.mu and
+// inlineJob.mu are leaf locks. The snapshot locks are acquired without Server.mu: snapshot.working, inode.mu,
+// snapshot.mu.
 //
 // # Limits
 //
@@ -37,7 +42,7 @@
 // server keeps at most maxOpen descriptors, and maxHistory changed names per directory. A revocation has no timeout
 // (absence.go). One snapshot runs at a time, bounded by holdTime, copyTime, maxHeld and maxMemory; it additionally
 // tracks files with multiple hard links. The server records the losses of at most maxFailures files, in addition to
-// those that clients cache (failures.go).
+// those that clients cache (failures.go), and defers at most maxDeferred lock requests per file.
 //
 // The server must never let two nodes believe that they may modify the same file, open a handle that it has not
 // signed, follow a symbolic link, or report a change as stable before it is on disk.

@@ -20,7 +20,7 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 	r.Lock.Node = l.node
 	switch {
 	case r.Op == rpc.Cancel:
-		if s.locks.Cancel(lock.Waiter{Node: l.node, Tag: r.Offset}) {
+		if s.locks.Cancel(lock.Waiter{Node: l.node, Tag: r.Offset}) || s.cancelDeferred(l, r.Offset) {
 			s.send(l, &rpc.Reply{Kind: rpc.Answer, Tag: r.Offset, Errno: unix.EINTR})
 		}
 		return
@@ -31,6 +31,14 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 	case r.Op == rpc.TestLock && r.Lock.Type == lock.Unlock: // asks for the inode number, to list the file's locks
 		reply.Entries = make([]rpc.Entry, 1)
 		reply.Entries[0], err = s.describe(r.File, nil)
+	case r.Op == rpc.SetLock && r.Flags&rpc.Granted != 0 && l.features.Has(rpc.LocalLocks):
+		s.recordLock(l, r)
+		return
+	case s.deferLock(l, r):
+		return
+	case r.Op == rpc.SetLock && r.Lock.Type != lock.Unlock && s.mappings.damaged(r.File):
+		s.refuseLock(l, r)
+		return
 	case r.Op == rpc.TestLock:
 		reply.Lock, _ = s.locks.Test(r.File, r.Lock)
 	case r.Flags&rpc.Inherit != 0:
@@ -54,9 +62,36 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 	s.wake(woken)
 }
 
+// recordLock records a lock that a client has granted. Like a claim, it is a fact.
+func (s *Server) recordLock(l *link, r *rpc.Request) {
+	woken, err := s.locks.SetAs(r.UID, r.File, r.Lock)
+	if s.wake(woken); err == nil {
+		return
+	}
+	s.config.Log.Error("a client has granted a lock that the server would refuse", "op", "cfs",
+		"export", s.config.Dir, "node", l.node, "err", err)
+	l.Abort() // the client claims all its locks on the next connection
+}
+
 // wake tells those who have waited that they have their locks.
 func (s *Server) wake(waiters []lock.Waiter) {
 	for _, w := range waiters {
 		s.tell(w.Node, &rpc.Reply{Kind: rpc.Answer, Tag: w.Tag})
+	}
+}
+
+// refuseLock fails a SetLock on a damaged file. As in Linux, a flock(2) conversion that fails drops the old lock.
+func (s *Server) refuseLock(l *link, r *rpc.Request) {
+	s.answer(l, r, &rpc.Reply{}, unix.EIO)
+	if !r.Lock.Flock || r.Flags&rpc.Inherit != 0 {
+		return
+	}
+	for _, held := range s.locks.Locks(r.File) {
+		if held.Flock && held.Node == l.node && held.Owner == r.Lock.Owner && held.Type != r.Lock.Type {
+			held.Type = lock.Unlock
+			woken, _ := s.locks.Set(r.File, held) // releasing a whole lock cannot fail
+			s.wake(woken)
+			return
+		}
 	}
 }

@@ -57,8 +57,10 @@ func (s *Server) reclaim(l *link, r *rpc.Request) error {
 		s.evict(l.session, "it claims a token or lock that another client holds")
 		return errReplaced
 	}
+	s.noteUnseenOpens(l, uses)
 	l.claims, l.uses, l.ready, l.claimed, l.serving = nil, uses, true, true, !s.recovering
 	s.wake(s.locks.Reclaim(l.node, locks))
+	s.resumeAllLocks(l.node)
 	s.dropSpares(l.session)
 	s.readmit(l.session)
 	for s.recovered(); s.recovering && l.current(); {

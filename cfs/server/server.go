@@ -66,18 +66,19 @@ type Server struct {
 
 	syncing sync.Mutex
 
-	mu         sync.Mutex
-	moved      *sync.Cond // a recovery has come further, or a connection has ended
-	ended      bool
-	sessions   map[id.Node]*session
-	tokens     *token.Table
-	locks      *lock.Table
-	history    history
-	orphans    orphans
-	mappings   mappings
-	broadcasts broadcasts
-	space      space
-	clock      uint64
+	mu          sync.Mutex
+	moved       *sync.Cond // a recovery has come further, or a connection has ended
+	ended       bool
+	sessions    map[id.Node]*session
+	tokens      *token.Table
+	locks       *lock.Table
+	unseenOpens map[rpc.Handle]*unseenOpen
+	history     history
+	orphans     orphans
+	mappings    mappings
+	broadcasts  broadcasts
+	space       space
+	clock       uint64
 	// unstable is who has changed a file since the last checkpoint began, and before that; 0 is several.
 	unstable, stabilizing map[rpc.Handle]id.Node
 	abandoned             bool // a session that has ended may have left unstable changes
@@ -112,6 +113,7 @@ func Open(c Config) (_ *Server, err error) {
 		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
 	s.mappings = mappings{dir: -1, files: map[rpc.Handle]map[uint64]*mapping{}}
 	s.broadcasts.pending = map[uint64]*broadcast{}
+	s.unseenOpens = map[rpc.Handle]*unseenOpen{}
 	s.failures, s.flushing = map[rpc.Handle]*failure{}, map[rpc.Handle]bool{}
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &now) // every kernel has it

@@ -166,6 +166,7 @@ func (s *Server) evict(c *session, why string) {
 	s.loseMappings(c)
 	s.endWriter(c, why != "")
 	s.wake(s.locks.Reclaim(c.node, nil))
+	s.resumeAllLocks(c.node)
 	s.dispatch(s.tokens.Drop(c.node, time.Now()))
 	s.history.prune(s.tokens.Busy)
 	s.recovered()
