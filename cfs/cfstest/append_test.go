@@ -117,11 +117,11 @@ func TestCrossedWrites(t *testing.T) {
 // An append that stalls halfway keeps other nodes waiting, however long that takes.
 func TestStalledAppend(t *testing.T) {
 	const stall = 1500 * time.Millisecond
-	c, slow := Start(t, Options{}), Start(t, Options{Nodes: 1})
+	c, slow := Start(t, Options{}), Start(t, Options{})
 	keptOpen(t, c.Dir(1)+"/plain", string(make([]byte, largeSize)), 0)
 	twin(t, c, "/twin")
 	for _, name := range []string{"/plain", "/twin"} {
-		testkit.WriteFile(t, slow.Dir(1)+name, "b", 0o644)
+		testkit.WriteFile(t, slow.Dir(2)+name, "b", 0o644) // node 1 has to fetch it
 		source := mapFile(t, openFile(t, slow.Dir(1)+name, os.O_RDONLY), 1, unix.PROT_READ)
 		first := openFile(t, c.Dir(1)+name, os.O_WRONLY|os.O_APPEND)
 		second := openFile(t, c.Dir(2)+name, os.O_WRONLY|os.O_APPEND)

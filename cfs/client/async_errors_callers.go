@@ -1,6 +1,8 @@
 package client
 
 import (
+	"os"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,15 +27,22 @@ type syncCaller struct {
 	sessionStarted time.Time
 }
 
-// identifySyncCaller describes the caller of an fsync(2). It releases Client.mu, unless the file is open for writing.
+// identifySyncCaller describes the caller of an fsync(2). It may release Client.mu.
 func (q *request) identifySyncCaller(n *inode, handle uint64) syncCaller {
 	who := syncCaller{open: q.opens[handle]}
 	if who.open != nil && opensForWrite(who.open.flags) {
 		return who
 	}
+	if last := q.lastDirSyncer; n.dir != nil && last.isCaller(q.PID) {
+		who.process, who.started, who.since = last.process, last.started, last.started
+		return who
+	}
 	q.detach()
+	var comm *os.File
+	defer func() { q.rememberDirSyncer(comm, who) }()
 	q.unlocked(func() {
 		if who.since = time.Unix(0, 0); n.dir != nil {
+			comm = openAt(q.proc, strconv.Itoa(int(q.PID))+"/comm")
 			who.process, who.started = processOf(int(q.PID))
 		}
 		if q.callerIs("sync") {
@@ -44,6 +53,33 @@ func (q *request) identifySyncCaller(n *inode, handle uint64) syncCaller {
 		}
 	})
 	return who
+}
+
+// dirSyncer is the thread that last synced a directory. A database does that for each commit, and looking up its
+// process takes as long as the round trip.
+type dirSyncer struct {
+	tid     uint32
+	comm    *os.File // /proc/TID/comm, which fails once the thread has exited; nil if no thread is known
+	process holder.Process
+	started time.Time
+}
+
+// isCaller reports whether tid is still the remembered thread, and has not become sync(1).
+func (s dirSyncer) isCaller(tid uint32) bool {
+	if s.comm == nil || s.tid != tid {
+		return false
+	}
+	name := make([]byte, 32)
+	n, err := unix.Pread(int(s.comm.Fd()), name, 0)
+	return err == nil && string(name[:n]) != "sync\n"
+}
+
+// rememberDirSyncer takes over comm, which may be nil.
+func (q *request) rememberDirSyncer(comm *os.File, who syncCaller) {
+	if comm != nil && who.process.PID != 0 && !q.stopped() {
+		comm, q.lastDirSyncer = q.lastDirSyncer.comm, dirSyncer{q.PID, comm, who.process, who.started}
+	}
+	_ = comm.Close()
 }
 
 // processOf returns the process of a thread and its start time. An unknown process counts as started at boot.

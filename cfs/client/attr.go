@@ -40,8 +40,10 @@ func (q *request) getattr(n *inode) unix.Errno {
 	if e := q.hook(n); e != 0 {
 		return e
 	}
-	if e := q.writeBack(n); e != 0 {
-		return e
+	if !n.wb.unwritten() {
+		if e := q.writeBack(n); e != 0 {
+			return e
+		}
 	}
 	// A process may still have a descriptor for a deleted file.
 	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
@@ -52,13 +54,8 @@ func (q *request) getattr(n *inode) unix.Errno {
 			return e
 		}
 	}
-	// Only the server knows the ctime and block count after a change, so wait for its reply. Directories and new files
-	// are exempt: the kernel reads their attributes to check permissions, which would cost one round trip per new
-	// name.
-	if last := n.lastChange; last != nil && n.dir == nil && last.op != rpc.Create {
-		if e := q.wait(last.done.next()); e != 0 {
-			return e
-		}
+	if e := q.awaitExactAttr(n); e != 0 {
+		return e
 	}
 	if q.PID == q.prober && q.PID != 0 {
 		return q.answerProbe(n)
@@ -88,8 +85,20 @@ func (q *request) getattr(n *inode) unix.Errno {
 		n.sizeStale, n.sizeHidden, n.tracksReaders(), n.id == fuse.Root && !q.probed:
 		return q.answerAttr(n, 0)
 	}
-	n.kernelAttr = true
+	n.kernelAttr, n.predicted = true, n.predicted || n.pending > 0
 	return q.answerAttr(n, q.attrTTL(n))
+}
+
+// awaitExactAttr waits for the answer to the last change of a held file, because only the server knows the ctime and
+// block count. Directories and new files are exempt: the kernel reads their attributes to check permissions, which
+// would cost one round trip per new name. So are temporary files.
+func (q *request) awaitExactAttr(n *inode) unix.Errno {
+	last := n.lastChange
+	if last == nil || n.dir != nil || !last.awaited && n.fixCtime() || last.op == rpc.Create {
+		return 0
+	}
+	n.noteTrackingCost()
+	return q.wait(last.done.next())
 }
 
 // pushAttr makes sure that the kernel has the attributes of a held inode, even if it discards the answer to Getattr.
@@ -185,9 +194,12 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	}
 	// Only the server's kernel knows how chown(2) affects the set-ID bits.
 	ch, e := q.submit(r, n.attr.Mode&setID == 0 && r.Length < safeFileSize)
-	q.dropCaches(n)
 	if e != 0 {
+		q.dropCaches(n)
 		return e
+	}
+	if n.generation, n.xattrs = n.generation+1, nil; r.Flags&rpc.SetSize != 0 {
+		q.truncateCaches(n, r.Length)
 	}
 	if !ch.answered() {
 		applySetattr(&n.attr, r, now)

@@ -17,11 +17,15 @@ type caches struct {
 	// blocks serves small reads of a file that is open for writing, which bypass the page cache. The key is the
 	// offset. The last block is padded with zeros.
 	blocks     map[uint64][]byte
+	content    *content
 	xattrs     map[string]xattr
 	generation uint64 // counts changes; a reply that predates a change is not cached
 }
 
+func (s *caches) cachesData() bool { return s.blocks != nil || s.content != nil }
+
 func (c *Client) dropCaches(n *inode) {
+	c.dropContent(n)
 	if n.blocks != nil {
 		c.blocks -= len(n.blocks)
 		delete(c.cached, n)

@@ -30,6 +30,8 @@ type directory struct {
 	misses       int
 	listing
 	dentryBarrier
+	turn
+	listingOrder
 }
 
 // dentry is a cached directory entry.
@@ -150,18 +152,23 @@ func (q *request) fetchNames(d *inode, r *rpc.Request) (*rpc.Reply, unix.Errno) 
 	answered := sync.OnceFunc(func() { d.dir.pendingCalls-- })
 	reply, e := q.call(r, func(reply *rpc.Reply) {
 		answered()
-		for i := range reply.Entries {
-			e := &reply.Entries[i]
-			q.cacheEntry(e)
-			if _, known := d.dir.names[e.Name]; !known && e.Name != "." && e.Name != ".." {
-				d.dir.set(e.Name, dentry{file: e.File})
-			}
-		}
+		q.cacheNames(d, reply.Entries)
 	})
 	if e != unix.EINTR {
 		answered()
 	}
 	return reply, e
+}
+
+// cacheNames caches entries of a directory that the server has sent.
+func (c *Client) cacheNames(d *inode, entries []rpc.Entry) {
+	for i := range entries {
+		e := &entries[i]
+		c.cacheEntry(e)
+		if _, known := d.dir.names[e.Name]; !known && e.Name != "." && e.Name != ".." {
+			d.dir.set(e.Name, dentry{file: e.File})
+		}
+	}
 }
 
 // find returns the inode for a name in a held directory, with its attributes, or nil if the name does not exist.

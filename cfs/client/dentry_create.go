@@ -142,8 +142,12 @@ func (q *request) makeFile(d *inode, name string, in fuse.OpenIn) (*inode, unix.
 		Atime: r.Time}, r.Time)
 	if n.dir != nil {
 		n.dir.complete = true
-	} else if name == "" {
-		n.attr.Nlink = 0
+	} else {
+		n.temporary, n.othersKnownIn = createsTemporary(q.Op, in), q.connections
+		q.setContent(n, nil)
+		if name == "" {
+			n.attr.Nlink = 0
+		}
 	}
 	ch, e := q.submit(r, true)
 	if e != 0 {

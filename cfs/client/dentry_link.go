@@ -22,6 +22,7 @@ func (n *inode) subdirectories() int {
 // applyDirChange updates the cached listing and attributes of a directory after a change to its entries.
 func (n *inode) applyDirChange(ch *change, now time.Time, subdirectories int) {
 	n.dir.dropBuffered()
+	n.dir.modified = true
 	if ch.answered() {
 		return
 	}

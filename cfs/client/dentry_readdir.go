@@ -1,6 +1,8 @@
 package client
 
 import (
+	"slices"
+
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
@@ -17,10 +19,12 @@ type listing struct {
 	listed   bool   // the kernel has read and cached the listing
 	reached  uint64 // all names before this offset are in directory.names
 	complete bool   // directory.names has all names
-	// The remainder of the server's last reply, which the kernel consumes one page at a time.
+	// The server's last reply from the offset bufferedAt on, which the kernel consumes one page at a time. The page
+	// that it has read last stays, because rm(1) reads the first page twice.
 	buffered    []rpc.Entry
 	bufferedAt  uint64
 	bufferedEOF bool
+	readTo      uint64 // the offset after the last entry that the kernel has received
 	batch       uint64 // number of names last requested
 	generation  uint64 // counts the changes that invalidate buffered
 }
@@ -28,6 +32,15 @@ type listing struct {
 // dropBuffered discards the buffered entries after a name has changed.
 func (l *listing) dropBuffered() {
 	l.buffered, l.bufferedEOF, l.generation = nil, false, l.generation+1
+}
+
+// skipTo discards the buffered entries before an offset, if it is among them.
+func (l *listing) skipTo(offset uint64) {
+	if i := slices.IndexFunc(l.buffered, func(e rpc.Entry) bool { return e.Next == offset }); i >= 0 {
+		if l.buffered, l.bufferedAt = l.buffered[i+1:], offset; len(l.buffered) == 0 {
+			l.buffered = nil
+		}
+	}
 }
 
 // invalidateListing invalidates the kernel's listing of d after another node has changed a name.
@@ -57,13 +70,19 @@ func (q *request) list(d *inode, offset, count uint64) (entries []rpc.Entry, end
 	if e != 0 {
 		return nil, false, e
 	}
-	entries, end = reply.Entries, reply.Count == 1 || len(reply.Entries) == 0
+	return reply.Entries, q.noteListed(d, offset, reply), 0
+}
+
+// noteListed records the answer to a List from offset, and reports whether it is the end of the directory.
+func (c *Client) noteListed(d *inode, offset uint64, reply *rpc.Reply) (end bool) {
+	end = reply.Count == 1 || len(reply.Entries) == 0
 	if l := &d.dir.listing; offset == l.reached && end {
 		l.complete = true
 	} else if offset == l.reached {
-		l.reached = entries[len(entries)-1].Next
+		l.reached = reply.Entries[len(reply.Entries)-1].Next
 	}
-	return entries, end, 0
+	c.recordOrder(d, offset, reply.Entries)
+	return end
 }
 
 func (q *request) listAll(d *inode) (e unix.Errno) {
@@ -77,14 +96,22 @@ func (q *request) readdir(d *inode) unix.Errno {
 	if e := q.holdDir(d, token.Read); e != 0 {
 		return e
 	}
+	if e := q.awaitPrefetchedListing(d); e != 0 {
+		return e
+	}
 	l, at := &d.dir.listing, q.IO().Offset
+	d.dir.lister = q.PID
+	if at != l.bufferedAt {
+		l.skipTo(at)
+	}
 	entries, end, generation := l.buffered, l.bufferedEOF, l.generation
 	if at != l.bufferedAt || len(entries) == 0 && !end {
 		switch at {
 		case 0:
 			l.batch = listBatch
-		case l.bufferedAt:
-			l.batch = min(2*l.batch, listBatch)
+			q.noteMiss(d, wantNames)
+		case l.readTo:
+			l.batch = min(max(seekBatch, 2*l.batch), listBatch)
 		default:
 			l.batch = seekBatch
 		}
@@ -93,19 +120,16 @@ func (q *request) readdir(d *inode) unix.Errno {
 			return e
 		}
 	}
+	if generation == l.generation {
+		l.buffered, l.bufferedAt, l.bufferedEOF = entries, at, end
+	}
 	page := q.Listing()
-	for ; len(entries) > 0; entries = entries[1:] {
-		e := &entries[0]
+	for i := range entries {
+		e := &entries[i]
 		if !page.Add(&fuse.Dirent{Name: e.Name, Node: e.Attr.Ino, Off: e.Next, Type: e.Attr.Mode & unix.S_IFMT}, nil) {
 			break
 		}
-		at = e.Next
-	}
-	if generation == l.generation {
-		l.buffered, l.bufferedAt, l.bufferedEOF = nil, at, end
-		if len(entries) > 0 {
-			l.buffered = entries
-		}
+		l.readTo = e.Next
 	}
 	l.listed, d.hasPages = true, true
 	page.Send()

@@ -73,7 +73,7 @@ func (c *Client) applyRename(ch *change, now time.Time, to *operand, n *inode, s
 	} else {
 		n.parent, n.name = to.dir, to.name
 	}
-	if n.dir != nil && n.dir.listed && n.token != token.None { // its ".." has changed
+	if n.dir != nil && n.token != token.None { // its ".." has changed
 		c.invalidateListing(n)
 	}
 }

@@ -4,13 +4,20 @@
 //
 // With a read token for an inode, the client answers requests without contacting the server and lets the kernel cache
 // attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
-// program continue, and sends the change to the server within 4 ms. The client waits only for operations that
+// program continue, and sends the change to the server within 32 ms. The client waits only for operations that
 // can fail, and for writes to a file that another node has open. Before the first change after a pause, it tells the
 // server to expect changes (announce.go).
 //
 // A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
 // nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go). An inode
 // is "held" by a request that has pinned its token and refreshed its attributes.
+//
+// # Avoiding round trips
+//
+// The client grants the locks on a file that only this node uses (lock_local.go). It keeps the small files that it has
+// written (content.go), and predicts the attributes of temporary files (attr_temporary.go). It fetches tokens,
+// listings and contents ahead of a program that walks a tree (prefetch_detect.go, prefetch.go). In a directory that
+// several nodes keep changing, it defers a revocation briefly (token_turn.go).
 //
 // # Kernel caches
 //
@@ -77,15 +84,17 @@
 //
 // Run has one goroutine that receives from the server, and one per mount that reads and answers kernel requests. When
 // a mount's goroutine must block, a new goroutine replaces it. Further goroutines notify the kernel: one per file
-// being revoked or purged, per write-back inode being written, and per directory with stale dentries. One replays
-// inotify events, one polls for killed programs, one waits for a pause in the changes, and two look for futex waiters.
-// Client.mu guards all state and is released only to wait. No blocking operation runs under it.
+// being revoked or purged, per write-back inode being written, and per directory with stale dentries or an ending
+// turn. One replays inotify events, one polls for killed programs, one waits for a pause in the changes, one drops old
+// contents, and two look for futex waiters. Client.mu guards all state and is released only to wait. No blocking
+// operation runs under it.
 //
 // # Limits
 //
 // The client keeps at most Config.Journal bytes of changes, maxIdle inodes unknown to the kernel, maxNegative negative
-// entries per directory, maxCached bytes of data, maxWBInodes write-back inodes and maxEvents events. As on a hard NFS
-// mount, a request waits indefinitely for an unavailable server, unless its program is killed.
+// entries per directory, maxCached bytes of blocks, maxContents bytes of small files, maxWBInodes write-back inodes
+// and maxEvents events. A prefetcher is at most maxWindow files ahead. As on a hard NFS mount, a request waits
+// indefinitely for an unavailable server, unless its program is killed.
 //
 // The client must never answer from a cache without a token, wait for a token or the kernel in the receiving
 // goroutine, or open a write-back inode. It must never hold a pin while waiting for a kernel lock, unless it lets the

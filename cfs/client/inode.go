@@ -47,13 +47,15 @@ type inode struct {
 	lookups        uint64
 	parent         *inode // with name, the location last reported to the kernel
 	name           string
-	kernelAttr     bool // the kernel caches the attributes
-	instantiating  bool // the kernel may not have created the inode yet; see allowAttrCaching
-	unconfirmed    bool // the kernel may still use attributes older than attr; see confirmAttr
-	ownerChanged   bool // another node has changed the owner or set the sticky bit
-	bound          bool // a socket whose home is this node
-	hasPages       bool // the kernel may cache pages
-	mapped         bool // pages were cached while the file was open for reading and writing; see watchFutexes
+	kernelAttr     bool   // the kernel caches the attributes
+	predicted      bool   // it may cache times or a block count that the answers to pending changes will correct
+	instantiating  bool   // the kernel may not have created the inode yet; see allowAttrCaching
+	unconfirmed    bool   // the kernel may still use attributes older than attr; see confirmAttr
+	ownerChanged   bool   // another node has changed the owner or set the sticky bit
+	bound          bool   // a socket whose home is this node
+	hasPages       bool   // the kernel may cache pages
+	pagesEnd       uint64 // if not 0, the main mount has no pages from offset pagesEnd-1 on; see dropOverwritten
+	mapped         bool   // pages were cached while the file was open for reading and writing; see watchFutexes
 	lastPageRead   time.Time
 	lastPageReader uint32 // the thread that last read into the page cache
 	lostPageDrops  int    // running invalidations of pages from a lost session
@@ -77,6 +79,9 @@ type inode struct {
 	mappingState
 	rejectedState
 	handoverState
+	temporaryState
+	localLockState
+	prefetchState
 }
 
 func (n *inode) hasAttr() bool { return n.attr.Mode != 0 }
@@ -222,11 +227,15 @@ func (n *inode) updateAttr(a *rpc.Attr) {
 
 // applyReplyAttr stores the attributes that resulted from this node's changes.
 func (c *Client) applyReplyAttr(n *inode, a *rpc.Attr) {
-	if n.blocks != nil && a.Size != n.attr.Size { // the write that awaits this reply has not updated the blocks yet
+	if n.cachesData() && a.Size != n.attr.Size { // the write that awaits this reply has not updated the data yet
 		c.dropCaches(n)
 	}
-	n.attr = *a
-	c.invalidateAttr(n) // the kernel may cache the predicted attributes
+	// A needless invalidation makes the next open(2) request the attributes, and so wait for the next change.
+	if old := &n.attr; n.predicted || old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID ||
+		old.Nlink != a.Nlink || old.Size != a.Size || !old.Atime.Equal(a.Atime) {
+		c.invalidateAttr(n)
+	}
+	n.attr, n.predicted = *a, false
 	if n.dir != nil && n.fresh {
 		n.dir.version = a.Version
 	}

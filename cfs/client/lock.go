@@ -22,8 +22,8 @@ type lockOwner struct {
 // lockTypes maps the types of package lock to those of fcntl(2).
 var lockTypes = [...]uint32{lock.Unlock: unix.F_UNLCK, lock.Read: unix.F_RDLCK, lock.Write: unix.F_WRLCK}
 
-// lock handles Getlk, Setlk and Setlkw. The server grants locks; the client records them to reclaim them after
-// reconnecting.
+// lock handles Getlk, Setlk and Setlkw. The server grants locks, except on a file that only this node uses
+// (lock_local.go). The client records them to reclaim them after reconnecting.
 func (q *request) lock(n *inode) unix.Errno {
 	if q.awaitWBReleases(n); q.stopped() {
 		return errStopped
@@ -47,7 +47,11 @@ func (q *request) lock(n *inode) unix.Errno {
 	if lost, conflicts := q.lostLocks.Test(n.handle, l); conflicts && l.Type != lock.Unlock {
 		return q.answerLostConflict(n, lost)
 	}
-	if q.Op == fuse.Getlk {
+	if q.Op == fuse.Getlk && q.locksLocally(n) {
+		found, _ := q.locks.Test(n.handle, l)
+		q.answerGetlk(found)
+		return 0
+	} else if q.Op == fuse.Getlk {
 		reply, e := q.call(&rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: l}, nil)
 		if e == 0 {
 			q.answerGetlk(reply.Lock)
@@ -109,6 +113,15 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 		q.saveLocks(n)
 		q.noteUnlocked(n)
 	}
+	if _, lost := q.lostHolders[n]; !lost && q.locksLocally(n) && q.checkSession() == 0 {
+		if _, conflicts := q.locks.Test(n.handle, l); !conflicts {
+			note(l)
+			q.reportLock(n, l)
+			return 0
+		} else if q.Op == fuse.Setlk && !l.Flock {
+			return unix.EAGAIN
+		}
+	}
 	// Forget a lock before releasing it: the server may grant it to another node at once, so it must not be reclaimed.
 	// flock(2) releases a lock before it requests another type.
 	if none := l; l.Type == lock.Unlock || l.Flock && !slices.ContainsFunc(q.locks.Locks(n.handle),
@@ -126,6 +139,8 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 			q.cancelLockWait(r)
 		})()
 	}
+	q.checkOthers(n)
+	q.noteLockCall(n, r)
 	_, e := q.call(r, func(*rpc.Reply) { note(l) })
 	if e == unix.EINTR && r.Flags == rpc.Wait {
 		q.cancelLockWait(r)

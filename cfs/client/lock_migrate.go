@@ -77,6 +77,7 @@ func (c *Client) reserved(n *inode, l lock.Lock) bool {
 // duplicateLock takes l alongside the existing lock of process pid.
 func (q *request) duplicateLock(n *inode, l lock.Lock, pid uint32) unix.Errno {
 	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, Flags: rpc.Inherit, Offset: uint64(pid), UID: q.UID}
+	q.noteLockCall(n, r)
 	_, e := q.call(r, func(*rpc.Reply) {
 		q.locks.Force(n.handle, l)
 		q.saveLocks(n)

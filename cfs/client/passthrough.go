@@ -3,6 +3,7 @@ package client
 import (
 	"errors"
 	"math/rand/v2"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -56,7 +57,9 @@ func (q *request) attachWBInode(n *inode) (err error) {
 		q.invalidatePages(n, 0, 0)
 	}
 	generation := n.generation
-	q.unlocked(func() { backing, err = q.wbMount.registerBacking(q.kernel, wb) })
+	var path *os.File
+	q.unlocked(func() { backing, path, err = q.wbMount.registerBacking(q.kernel, wb) })
+	wb.path = path
 	if !q.commitBacking(n, backing, wb, !n.hasPages && n.generation == generation && wb.size == n.attr.Size) {
 		q.dropWBInode(wb)
 	}

@@ -33,10 +33,11 @@ const (
 
 // syncState is the state behind sync(2) and syncfs(2).
 type syncState struct {
-	syncHook    *synchook.Hook // nil without Config.HookSync
-	failure     savedFailure
-	diskLossID  uint64 // the last loss that the server has reported for the file system
-	firstServer uint32 // the first to serve this mount; see rpc.InheritedLossID
+	syncHook      *synchook.Hook // nil without Config.HookSync
+	failure       savedFailure
+	diskLossID    uint64 // the last loss that the server has reported for the file system
+	firstServer   uint32 // the first to serve this mount; see rpc.InheritedLossID
+	lastDirSyncer dirSyncer
 }
 
 type savedDiskLoss struct {

@@ -199,16 +199,24 @@ func (q *request) prepareWrite(n *inode, in *fuse.IO) (offset uint64, e unix.Err
 }
 
 // dropOverwritten invalidates the pages that a write(2) has made stale. The kernel drops them before it writes, but a
-// reader may have brought them back.
+// reader may have brought them back. If further writes are likely to follow, it drops their pages too.
 func (q *request) dropOverwritten(n *inode, written span, grows bool) {
-	if !n.hasPages || written.to == written.from {
+	padded := grows && n.padded
+	if !n.hasPages || written.to == written.from || n.pagesEnd != 0 && written.from >= n.pagesEnd-1 && !padded {
 		return
 	}
 	q.detach()
 	defer n.allowBypass()()
-	padded := grows && n.padded
 	n.padded = n.padded && !grows
-	if q.invalidatePages(n, written.from, written.to-written.from); n.mappers > 0 {
+	from, length := written.from, written.to-written.from
+	switch {
+	case n.paged: // a mapping may be using the other pages
+	case grows:
+		length, n.pagesEnd = 0, from+1
+	case !n.readsPages() && n.attr.Size <= maxContent:
+		from, length, n.pagesEnd = 0, 0, 1
+	}
+	if q.invalidatePages(n, from, length); n.mappers > 0 {
 		q.drain(n)
 	}
 	if padded {
@@ -234,12 +242,15 @@ func (q *request) writeHeld(n *inode, in *fuse.IO, offset uint64, uid uint32) (s
 		count = min(count, ch.count())
 	} else {
 		n.attr.Mtime, n.attr.Ctime = r.Time, r.Time
-		if in.How&fuse.WriteCache != 0 || q.onWBMount() || n.blocks != nil {
+		// The kernel forgets the times and the block count when a write(2) in the main mount returns.
+		n.predicted = in.How&fuse.WriteCache != 0 || q.onWBMount()
+		if n.predicted || n.cachesData() {
 			n.cachedChange = ch
 		}
 	}
 	n.attr.Size = max(n.attr.Size, r.Offset+count)
 	n.updateBlocks(r.Offset, q.Input[:count])
+	q.updateContent(n, r.Offset, q.Input[:count])
 	q.status.BytesWritten += count
 	return span{r.Offset, r.Offset + count}, 0
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -32,10 +33,11 @@ const (
 // the correct size (writeback_size.go). Page faults send a Read, as in the main mount.
 type writeBackInode struct {
 	id          uint64
-	size        uint64 // the kernel's size once all pages are written back, or unknownSize
-	barrierOpen bool   // the I/O barrier may be open
-	sizeSynced  bool   // the kernel's size equals the file's, plus any data awaiting write-back
-	oversized   bool   // the kernel's size may include a rejected write; ends with the token
+	path        *os.File // O_PATH; nil after a restart
+	size        uint64   // the kernel's size once all pages are written back, or unknownSize
+	barrierOpen bool     // the I/O barrier may be open
+	sizeSynced  bool     // the kernel's size equals the file's, plus any data awaiting write-back
+	oversized   bool     // the kernel's size may include a rejected write; ends with the token
 	resizing    bool
 	locksLost   bool              // one of its open files has lost its locks
 	flushesDue  int               // remaining rounds of writeBackLater
@@ -54,9 +56,23 @@ func newWBInode(id, size uint64) *writeBackInode {
 // dropWBInode makes the kernel forget a write-back inode and its pages.
 func (c *Client) dropWBInode(wb *writeBackInode) {
 	delete(c.wbMount.inodes, wb.id)
+	path := wb.path
+	wb.path = nil
 	c.goLocked(func() {
-		c.unlocked(func() { _ = c.wbMount.conn.InvalidateEntry(fuse.Root, strconv.FormatUint(wb.id, 10)) })
+		c.unlocked(func() {
+			_, _ = path.Close(), c.wbMount.conn.InvalidateEntry(fuse.Root, strconv.FormatUint(wb.id, 10))
+		})
 	})
+}
+
+// unwritten reports whether nothing has been written to wb since its last writeBack. That sets the mtime to zero, and
+// the kernel updates it before it copies the data of a write (fuse_cache_write_iter in fs/fuse/file.c). The call sends
+// no request and takes no kernel lock. wb may be nil.
+func (wb *writeBackInode) unwritten() bool {
+	var x unix.Statx_t
+	return wb != nil && wb.path != nil &&
+		unix.Statx(int(wb.path.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_MTIME, &x) == nil &&
+		x.Mtime == unix.StatxTimestamp{}
 }
 
 // inodesWithWB returns the inodes that have a write-back inode.

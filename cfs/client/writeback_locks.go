@@ -48,6 +48,7 @@ func (c *Client) copyLocks(o, wbOpen *openFile) {
 		l.Owner = wbOpen.handle
 		c.addOwner(wbOpen, l)()
 		r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, Flags: rpc.Inherit, Offset: uint64(l.PID)}
+		c.noteLockCall(n, r)
 		c.startCall(r, func(*rpc.Reply) {}) // on a new connection the claim replaces it
 		c.locks.Force(n.handle, l)
 		c.saveLocks(n)

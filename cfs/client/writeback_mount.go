@@ -1,7 +1,6 @@
 package client
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -51,16 +50,16 @@ func (s *writeBackMount) path(wb *writeBackInode) string {
 
 // registerBacking registers a write-back inode as a backing file of the main mount. The kernel accesses it with this
 // thread's credentials. Dropping CAP_FSETID makes the kernel write through while the inode is set-user-ID; see wbAttr.
-func (s *writeBackMount) registerBacking(mainConn *fuse.Conn, wb *writeBackInode) (backing int32, err error) {
-	f, err := os.OpenFile(s.path(wb), unix.O_PATH, 0)
-	if err != nil {
-		return 0, err
+// The caller must close f, an O_PATH descriptor for the inode, even after an error.
+func (s *writeBackMount) registerBacking(conn *fuse.Conn, wb *writeBackInode) (backing int32, f *os.File, err error) {
+	if f, err = os.OpenFile(s.path(wb), unix.O_PATH, 0); err != nil {
+		return 0, nil, err
 	}
 	err = sys.Without(unix.CAP_FSETID, func() (err error) {
-		backing, err = mainConn.Back(f)
+		backing, err = conn.Back(f)
 		return err
 	})
-	return backing, errors.Join(err, f.Close())
+	return backing, f, err
 }
 
 // handleWBMount answers a request of the write-back mount.
