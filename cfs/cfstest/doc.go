@@ -43,6 +43,6 @@
 // parent exits with the test; the goroutines of the parent and the daemons exit with their processes. A report
 // includes the last maxLog bytes of each log.
 //
-// The package is for tests only. It must never mount outside its namespace, listen on a non-loopback address, or abort
-// a mount that it did not create.
+// The package is for tests only. It must never mount outside its namespace, listen outside the loopback interface, or
+// abort a mount that it did not create.
 package cfstest

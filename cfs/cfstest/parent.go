@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	netrpc "net/rpc"
 	"os"
 	"os/signal"
@@ -60,7 +61,7 @@ func runParent(s spec) error {
 
 func (p *parent) listen(testEnded func()) error {
 	for range p.Nodes + 1 {
-		r, err := newRelay(p.Delay, p.serverAddr)
+		r, err := newRelay(netip.MustParseAddrPort("127.0.0.1:0"), p.Delay, p.serverAddr)
 		if err != nil {
 			return err
 		}

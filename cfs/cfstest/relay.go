@@ -1,10 +1,16 @@
 package cfstest
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 	"net"
+	"net/netip"
 	"sync"
+	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // relay is the network between one client and the server.
@@ -19,8 +25,20 @@ type relay struct {
 	conns  map[*net.TCPConn]bool
 }
 
-func newRelay(delay time.Duration, server func() string) (*relay, error) {
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+// Forward relays connections from an address of the loopback interface to another until the test ends, with a delay
+// in each direction. It gives another file system the network of Options.Delay.
+func Forward(t testing.TB, from, to string, delay time.Duration) {
+	t.Helper()
+	r, err := newRelay(netip.MustParseAddrPort(from), delay, func() string { return to })
+	must(t, err)
+	t.Cleanup(func() {
+		_ = r.listener.Close()
+		r.cut()
+	})
+}
+
+func newRelay(at netip.AddrPort, delay time.Duration, server func() string) (*relay, error) {
+	l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
 	if err != nil {
 		return nil, fmt.Errorf("relay: %w", err)
 	}
@@ -70,9 +88,14 @@ func (r *relay) note(conn *net.TCPConn) (end func()) {
 
 func (r *relay) copy(to, from *net.TCPConn) {
 	defer to.Close()
+	var in io.Reader = from
+	if r.delay > 0 {
+		late := delayed(from, r.delay)
+		defer late.Close()
+		in = late
+	}
 	for buf := make([]byte, 64<<10); ; {
-		n, err := from.Read(buf)
-		time.Sleep(r.delay)
+		n, err := in.Read(buf)
 		if !r.passes(from) || err != nil {
 			return
 		}
@@ -80,6 +103,34 @@ func (r *relay) copy(to, from *net.TCPConn) {
 			return
 		}
 	}
+}
+
+// delayed returns the data of from a delay after it has arrived. Up to 16 MiB are on their way, so the delay does not
+// limit the throughput. Its goroutines end with from.
+func delayed(from io.Reader, delay time.Duration) io.ReadCloser {
+	type segment struct {
+		data []byte
+		due  time.Time
+	}
+	line := make(chan segment, 256)
+	go func() {
+		defer close(line)
+		buf := make([]byte, 64<<10)
+		for n, err := from.Read(buf); err == nil; n, err = from.Read(buf) {
+			line <- segment{bytes.Clone(buf[:n]), time.Now().Add(delay)}
+		}
+	}()
+	out, in := io.Pipe()
+	go func() {
+		defer in.Close()
+		for s := range line {
+			for left := time.Until(s.due); left > 0; left = time.Until(s.due) {
+				_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(left))), nil) // a timer may be 1 ms late
+			}
+			_, _ = in.Write(s.data) // fails once out is closed
+		}
+	}()
+	return out
 }
 
 // passes waits for the end of a silence, and reports whether the connection has not been cut.
