@@ -18,7 +18,8 @@ func File(pid int, name string) ([]byte, error) {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
 	defer func() { _ = unix.Close(fd) }()
-	for b := make([]byte, 0, room); ; {
+	var first [room]byte // on the stack, so that a short file causes little garbage
+	for b := first[:0]; ; {
 		if len(b) == cap(b) {
 			b = append(make([]byte, 0, 4*cap(b)), b...)
 		}
@@ -27,7 +28,7 @@ func File(pid int, name string) ([]byte, error) {
 			return nil, &fs.PathError{Op: "read", Path: path, Err: err}
 		}
 		if n == 0 {
-			return b, nil
+			return append([]byte{}, b...), nil
 		}
 		b = b[:len(b)+n]
 	}

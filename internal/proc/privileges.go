@@ -27,7 +27,7 @@ type Privileges struct {
 func PrivilegesOf(pid int) (p Privileges, err error) {
 	b, err := File(pid, "status")
 	if err == nil {
-		p, err = parsePrivileges(b)
+		p, err = PrivilegesIn(b)
 	}
 	if err != nil {
 		return p, fmt.Errorf("privileges of process %d: %w", pid, err)
@@ -68,7 +68,8 @@ func (o *Own) Privileges() (Privileges, error) {
 	return p, err
 }
 
-func parsePrivileges(status []byte) (p Privileges, err error) {
+// PrivilegesIn returns those that proc_pid_status(5) shows: all but the namespaces, Landlock and the label.
+func PrivilegesIn(status []byte) (p Privileges, err error) {
 	var flag, mode, filters uint64
 	for _, f := range [...]struct {
 		name string

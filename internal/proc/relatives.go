@@ -3,6 +3,7 @@ package proc
 import (
 	"bytes"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"strconv"
@@ -86,18 +87,26 @@ func Others() []int {
 
 // Numbers lists the processes in /proc, or the threads or descriptors in a directory task or fd, by number.
 func Numbers(dir string) ([]int, error) {
-	d, err := os.Open(dir)
+	fd, err := retry(func() (int, error) { return unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0) })
 	if err != nil {
-		return nil, err
+		return nil, &fs.PathError{Op: "open", Path: dir, Err: err}
 	}
-	defer func() { _ = d.Close() }()
-	names, err := d.Readdirnames(-1)
+	defer func() { _ = unix.Close(fd) }()
 	var numbers []int
-	for _, name := range names {
-		if n, err := strconv.Atoi(name); err == nil && n >= 0 {
-			numbers = append(numbers, n)
+	var entries [8192]byte
+	for {
+		size, err := retry(func() (int, error) { return unix.Getdents(fd, entries[:]) })
+		if size <= 0 {
+			if slices.Sort(numbers); err != nil {
+				return numbers, &fs.PathError{Op: "readdirent", Path: dir, Err: err}
+			}
+			return numbers, nil
+		}
+		_, _, names := unix.ParseDirent(entries[:size], -1, nil)
+		for _, name := range names {
+			if n, err := strconv.Atoi(name); err == nil && n >= 0 {
+				numbers = append(numbers, n)
+			}
 		}
 	}
-	slices.Sort(numbers)
-	return numbers, err
 }
