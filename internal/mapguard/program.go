@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"os"
 
 	"github.com/cilium/ebpf"
@@ -13,6 +12,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/inspect"
 	"ssi/internal/sys"
 )
 
@@ -72,7 +72,7 @@ func (p *program) close() {
 // The files of FUSE and of shmat(2) have private data, and those of tmpfs have none.
 func (p *program) instructions(types *btf.Spec) (_ asm.Instructions, err error) {
 	member := func(to, from asm.Register, structure, name string, size asm.Size) asm.Instruction {
-		offset, missing := offsetOf(types, structure, name)
+		offset, missing := inspect.Offset(types, structure, name)
 		err = errors.Join(err, missing)
 		return asm.LoadMem(to, from, offset, size)
 	}
@@ -104,19 +104,6 @@ func (p *program) instructions(types *btf.Spec) (_ asm.Instructions, err error) 
 		asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"), asm.Return(),
 	}
 	return code, err
-}
-
-func offsetOf(types *btf.Spec, structure, name string) (int16, error) {
-	var s *btf.Struct
-	if err := types.TypeByName(structure, &s); err != nil {
-		return 0, err
-	}
-	for _, m := range s.Members {
-		if m.Name == name {
-			return int16(m.Offset.Bytes()), nil
-		}
-	}
-	return 0, fmt.Errorf("struct %s of this kernel has no member %s", structure, name)
 }
 
 // attach loads the program by itself, because package ebpf does not look up the hooks of cgroups.

@@ -1,0 +1,109 @@
+package inspect
+
+import (
+	"fmt"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
+)
+
+// flagNames has the names in proc_pid_smaps(5) of the lower bits of vm_flags (include/linux/mm.h). It omits the bits
+// whose meaning depends on the architecture, the configuration or the version.
+var flagNames = [...]string{
+	"rd", "wr", "ex", "sh", "mr", "mw", "me", "ms", "gd", "um", "pf", "", "uw", "lo", "io", "sr",
+	"rr", "dc", "de", "lf", "ac", "nr", "ht", "", "", "wf", "dd", "sd", "mm", "hg", "nh", "mg",
+}
+
+// Mapping is a region of a process's memory.
+type Mapping struct {
+	Start, End uint64
+	// Private is false if the process cannot have pages of its own there, because it has never written to it.
+	Private bool
+
+	flags uint64
+}
+
+// Flags returns the VmFlags of proc_pid_smaps(5). ok is false if only that file can tell them, or if the mapping has a
+// protection key.
+func (m Mapping) Flags() (names []string, ok bool) {
+	names = make([]string, 0, 8)
+	for bit, name := range flagNames {
+		if m.flags>>bit&1 == 0 {
+			continue
+		} else if name == "" {
+			return nil, false
+		}
+		names = append(names, name)
+	}
+	return names, m.flags>>len(flagNames) == 0
+}
+
+// Mappings returns those of a process in ascending order, without [vsyscall].
+func (in *Inspector) Mappings(pid int) (all []Mapping, err error) {
+	err = each(in.mappings, pid, func(start, end, flags uint64) {
+		all = append(all, Mapping{Start: start &^ 1, End: end, Private: start&1 != 0, flags: flags})
+	})
+	return all, err
+}
+
+// mappings returns the equivalent of
+//
+//	if (vma)
+//		write(vma->vm_start | !!vma->anon_vma, vma->vm_end, vma->vm_flags);
+func (a *assembler) mappings() asm.Instructions {
+	const of = "vm_area_struct"
+	return asm.Instructions{
+		a.member(object, arguments, "bpf_iter__task_vma", "vma", asm.DWord), asm.JEq.Imm(object, 0, "skip"),
+		a.member(asm.R0, object, of, "vm_start", asm.DWord),
+		a.member(asm.R1, object, of, "anon_vma", asm.DWord), asm.JEq.Imm(asm.R1, 0, "unwritten"),
+		asm.Or.Imm(asm.R0, 1),
+		put(0, asm.R0, asm.DWord).WithSymbol("unwritten"),
+		a.member(asm.R0, object, of, "vm_end", asm.DWord), put(8, asm.R0, asm.DWord),
+		a.member(asm.R0, object, of, "vm_flags", asm.DWord), put(16, asm.R0, asm.DWord),
+	}
+}
+
+// checkFlags compares flagNames with proc(5), for a page with each kind of advice. The numbers of the bits are not a
+// promised interface of the kernel.
+func (in *Inspector) checkFlags() error {
+	advice := []int{unix.MADV_DONTFORK, unix.MADV_WIPEONFORK, unix.MADV_DONTDUMP, unix.MADV_HUGEPAGE,
+		unix.MADV_NOHUGEPAGE, unix.MADV_MERGEABLE, unix.MADV_SEQUENTIAL, unix.MADV_RANDOM}
+	size := os.Getpagesize()
+	pages, err := unix.Mmap(-1, 0, (len(advice)+1)*size, unix.PROT_READ|unix.PROT_WRITE,
+		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return os.NewSyscallError("mmap", err)
+	}
+	defer func() { _ = unix.Munmap(pages) }()
+	_ = unix.Mlock(pages[len(advice)*size:]) // these calls may be unavailable; the rest is compared
+	for i, a := range advice {
+		_ = unix.Madvise(pages[i*size:][:size], a)
+	}
+	smaps, err := os.ReadFile("/proc/self/smaps")
+	if err != nil {
+		return err
+	}
+	all, err := in.Mappings(os.Getpid())
+	if err != nil {
+		return err
+	}
+	for i := range len(advice) + 1 {
+		at := uint64(reflect.ValueOf(pages).Pointer()) + uint64(i*size)
+		j := slices.IndexFunc(all, func(m Mapping) bool { return m.Start <= at && at < m.End })
+		if j < 0 {
+			return fmt.Errorf("the BPF iterator omits the mapping at %#x", at)
+		}
+		_, entry, found := strings.Cut(string(smaps), fmt.Sprintf("\n%08x-%08x ", all[j].Start, all[j].End))
+		_, entry, _ = strings.Cut(entry, "VmFlags:")
+		want, _, _ := strings.Cut(entry, "\n")
+		// A page without its advice can merge with memory that another thread has just mapped.
+		if got, ok := all[j].Flags(); ok && found && !slices.Equal(got, strings.Fields(want)) {
+			return fmt.Errorf("this kernel numbers the flags of mappings differently: %v are%s", got, want)
+		}
+	}
+	return nil
+}
