@@ -40,14 +40,14 @@ ROOT, DIRECTORY, RENAMED = "/run/crashroot", "/srv/crash", "/srv/crash.renamed"
 # The steps of each scenario, and for each victim the calls of the last step at which it is always killed. A step is a
 # function of crashworker.py, or migrates the parent, its child or both to a node.
 SCENARIOS = {
-    "confined": ("parent:2 files signals zombie seccomp confine parent:1", {1: [("cont", 3), ("sigqueue", 2)]}),
-    "removed": ("removed parent:2 parent:1", {1: [("cont", 3)]}),
+    "confined": ("parent:2 files signals zombie seccomp confine parent:1", {1: [("batch", 2), ("sigqueue", 2)]}),
+    "removed": ("removed parent:2 parent:1", {1: [("batch", 1)]}),
     "removed-away": ("parent:2 removed parent:1", {1: []}),
-    "mirror": ("parent:2 fork parent:1", {1: [("cont", 9)], 2: []}),
+    "mirror": ("parent:2 fork parent:1", {1: [("batch", 2)], 2: []}),
     "leave": ("parent:2 fork parent:3", {1: [("memfd_create", 1)], 2: [("exec", 1), ("detach", 1)], 3: []}),
     "filtered": ("parent:2 fork seccomp parent:3", {2: []}),
-    "rejoin": ("parent:2 fork parent:3 parent:2", {2: [("cont", 9)]}),
-    "follow": ("fork parent:2 child:2", {2: [("cont", 3)]}),
+    "rejoin": ("parent:2 fork parent:3 parent:2", {2: [("batch", 3)]}),
+    "follow": ("fork parent:2 child:2", {2: [("batch", 2)]}),
     "pidfd": ("fork pidfd parent:2 child:2", {2: []}),
     "child-leaves": ("fork parent:2 child:2 child:3", {2: []}),
     "group-out": ("share both:2", {1: [("exec", 2)], 2: []}),
@@ -73,6 +73,12 @@ def injected_call(tid):
         return INJECTED.get(state.read().split()[0])
 
 
+def starts_batch(tid):
+    """Reports whether a thread is at the loop in the workshop of package inject."""
+    with contextlib.suppress(OSError, ValueError), open(f"/proc/{tid}/syscall") as state:
+        return int(state.read().split()[-1], 16) == (1 << 44) + 56
+
+
 def call_name(tid):
     info = (ctypes.c_uint64 * 11)()
     if libc.ptrace(0x420E, tid, ctypes.sizeof(info), ctypes.addressof(info)) <= 0 or info[0] & 255 != 1:
@@ -85,6 +91,8 @@ def call_name(tid):
         return "exec"
     if info[3] == 101 and info[4] == 24 and (call := injected_call(info[5])):
         return call
+    if info[3] == 101 and info[4] == 7 and starts_batch(info[5]):
+        return "batch"
     return REQUESTS.get(info[4]) if info[3] == 101 else CALLS.get(info[3])
 
 

@@ -43,12 +43,18 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours && !ofContext(pid) {
 		return errors.New("it is in a different mount namespace from this command")
 	}
+	h, err := NewHost()
+	if err != nil {
+		return err
+	}
+	survey := h.Survey(pid, nil)
+	defer survey.Close()
 	return sys.OnThread(func() error {
 		p, err := Seize(ctx, pid, nil)
 		if err != nil {
 			return err
 		}
-		s, err := Take(p, own.Filters, Leaving{})
+		s, err := Take(p, survey, own.Filters, Leaving{})
 		if err == nil {
 			defer s.Close()
 			err = save(s)
@@ -105,7 +111,11 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 }
 
 func restore(ctx context.Context, p *inject.Process, in *Reader) error {
-	r, err := Prepare(ctx, p.PID, in, nil)
+	h, err := NewHost()
+	if err != nil {
+		return err
+	}
+	r, err := h.Prepare(ctx, p.PID, in, nil)
 	if err != nil {
 		return err
 	}

@@ -29,21 +29,25 @@ func (s *Snapshot) takeChildren() error {
 			if s.p.Thread(int(number(status, "TracerPid", 10))) != nil {
 				return fmt.Errorf("it traces its child %d", pid)
 			}
-			r, there := proc.RelativesOf(int32(pid))
-			if !there { // its parent has the kernel reap it
-				continue
-			}
-			c := &Child{Pid: int32(pid), Group: r.Group, Session: r.Session}
-			if ws, ended := proc.Zombie(int32(pid)); ended {
-				c.Status = new(uint32(ws))
-			}
-			s.Children = append(s.Children, c)
+			s.addChild(int32(pid))
 		}
 	}
 	if len(s.Children) > maxChildren {
 		return fmt.Errorf("it has more than %d children", maxChildren)
 	}
 	return nil
+}
+
+func (p *Process) addChild(pid int32) {
+	r, there := proc.RelativesOf(pid)
+	if !there { // its parent has the kernel reap it
+		return
+	}
+	c := &Child{Pid: pid, Group: r.Group, Session: r.Session}
+	if ws, ended := proc.Zombie(pid); ended {
+		c.Status = new(uint32(ws))
+	}
+	p.Children = append(p.Children, c)
 }
 
 // checkZombies fails if the PID of a child that has ended is in use.

@@ -34,9 +34,12 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 	if far && (kind == unix.S_IFDIR || f.stat.Rdev == unix.Mkdev(5, 0)) {
 		return false, nil
 	} else if !far {
-		self, err := os.ReadFile(api.DevicesMark)
 		name, is = strings.CutPrefix(strings.Replace(f.link, ctxnode.LocalDir, "/dev", 1), "/dev/")
-		if err != nil || !is || !disk && (kind != unix.S_IFCHR || !random && !s.isLine(f)) {
+		if !is || !disk && (kind != unix.S_IFCHR || !random && !s.isLine(f)) {
+			return false, nil
+		}
+		self, err := os.ReadFile(api.DevicesMark)
+		if err != nil {
 			return false, nil //nolint:nilerr // it is asked whether
 		}
 		node = "node" + string(self)

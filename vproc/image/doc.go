@@ -2,14 +2,18 @@
 //
 // Take describes a process seized by package inject, without modifying it. If a resource cannot be described, Take
 // fails with an error that names the resource. Snapshot.Write writes the description and the memory. ReadHead reads
-// the description, and Prepare checks that this machine can restore it. Restorer.Restore rebuilds the process inside a
-// process that has the required PID and runs sys.Idle as root. Checkpoint and Restart perform these steps with a file.
+// the description, and Host.Prepare checks that this machine can restore it. Restorer.Restore rebuilds the process
+// inside a process that has the required PID and runs sys.Idle as root. Checkpoint and Restart perform these steps
+// with a file.
+//
+// NewHost, Host.Survey, Outline and Occupy do the work that need not wait until the process is frozen.
 //
 // Each source file implements both dump and restore for one resource: memory, inodes, open files (kinds.go has an
 // entry per kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters and cgroup limits. In
 // addition:
 //
 //	stream.go     the stream format
+//	others.go     which other processes have a file
 //	precopy.go    memory sent before the process is frozen
 //	postcopy.go   memory that may arrive after the process continues
 //	set.go        resources shared by several processes
@@ -20,12 +24,14 @@
 //	writes.go     unsynced and failed writes to CFS files
 //	shared.go     memory shared between nodes
 //
-// All calls must come from the thread that seized the process. The package has no goroutines; Commons has a lock.
+// Calls for a frozen process must come from the thread that seized it. The package has no goroutines; Commons has a
+// lock.
 //
 // Only x86-64 is supported. A process may have maxChildren children, a description of maxHead bytes, and timer IDs up
 // to maxTimer. Restoring requires the same kernel, and a CPU with all features of the previous one.
 //
 // The package must never restore an image written by a non-root user, because the image determines the process's
 // credentials. It must never act as root on information that only the process supplied, give the process a file
-// identified only by its path, or omit a resource that it cannot describe.
+// identified only by its path, omit a resource that it cannot describe, or put state from before the freeze into a
+// snapshot without proof that it is unchanged.
 package image

@@ -65,7 +65,7 @@ func notifies(filter []byte) bool {
 
 // takeFilters notes those of each thread. If it cannot read them, there are none: see confined.
 func (s *Snapshot) takeFilters() (err error) {
-	if !masterOfFilters() {
+	if !s.host.masterOfFilters {
 		return nil
 	}
 	for _, t := range s.Threads {
@@ -125,7 +125,7 @@ func (r *Restorer) checkFilters() error {
 	if !r.filtered() {
 		return nil
 	}
-	if !masterOfFilters() {
+	if !r.host.masterOfFilters {
 		return errors.New("it has a seccomp filter, which only an unfiltered root process can restore")
 	}
 	const ofGate = 1
@@ -149,6 +149,7 @@ func (r *Restorer) setFilters() error {
 		}
 		for _, filter := range filters[present(has, filters):] {
 			var b inject.Batch
+			denyAccess(&b)
 			r.Credentials.raise(&b)
 			c := b.Call("install a seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags,
 				b.Words(len(filter)/instructionSize, filter))

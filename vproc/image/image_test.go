@@ -74,9 +74,7 @@ func TestForeignMachine(t *testing.T) {
 		"the processor lacks sha4096": func(p *Process) { p.Machine.Instructions = append(p.Machine.Instructions, "sha4096") },
 		"it needs 1073741824 MiB":     func(p *Process) { p.Size = 1 << 50 },
 	} {
-		here, err := thisMachine()
-		testkit.Must(t, err)
-		r := Restorer{Process: &Process{Machine: here}}
+		r := Restorer{Process: &Process{Machine: plainHost(t).machine}, host: plainHost(t)}
 		change(r.Process)
 		if err := r.checkMachine(); err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("%v, want %q", err, why)
@@ -92,4 +90,10 @@ func TestLater(t *testing.T) {
 			t.Errorf("%v: %v, want %v", was, got, want)
 		}
 	}
+}
+
+func plainHost(t *testing.T) *Host {
+	h, err := NewHost()
+	testkit.Must(t, err)
+	return h
 }

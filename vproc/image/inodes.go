@@ -23,20 +23,44 @@ const (
 	maxCopy = 256 << 20
 )
 
+// fileSystems has the results of statfs(2) by device, because that call may ask a server.
+type fileSystems map[uint64]*unix.Statfs_t
+
 // inodeAt describes what a link of /proc leads to.
-func inodeAt(link string) (*Inode, error) {
-	var st unix.Statx_t
-	var fs unix.Statfs_t
+func (known fileSystems) inodeAt(link string) (*Inode, error) {
 	name, err := os.Readlink(link)
-	if err = cmp.Or(err, unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st),
-		unix.Statfs(link, &fs)); err != nil {
+	if err != nil {
 		return nil, err
+	}
+	fd, err := unix.Open(link, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(fd) }()
+	return known.inodeOf(fd, name)
+}
+
+// inodeOf describes an open file with a name.
+func (known fileSystems) inodeOf(fd int, name string) (*Inode, error) {
+	var st unix.Statx_t
+	const flags = unix.AT_EMPTY_PATH | unix.AT_STATX_FORCE_SYNC
+	if err := unix.Statx(fd, "", flags, unix.STATX_BASIC_STATS, &st); err != nil {
+		return nil, err
+	}
+	device := unix.Mkdev(st.Dev_major, st.Dev_minor)
+	fs := known[device]
+	if fs == nil {
+		fs = &unix.Statfs_t{}
+		if err := unix.Fstatfs(fd, fs); err != nil {
+			return nil, err
+		}
+		known[device] = fs
 	}
 	var page uint64
 	if fs.Type == unix.HUGETLBFS_MAGIC && st.Nlink == 0 {
 		page = uint64(fs.Bsize)
 	}
-	return &Inode{Path: []byte(name), Device: unix.Mkdev(st.Dev_major, st.Dev_minor), Number: st.Ino,
+	return &Inode{Path: []byte(name), Device: device, Number: st.Ino,
 		Mode: uint32(st.Mode), User: st.Uid, Group: st.Gid, Size: int64(st.Size), PageSize: page,
 		Modified: st.Mtime.Sec*1e9 + int64(st.Mtime.Nsec),
 		// NFS renames what is unlinked while it is open, and removes it when this machine has closed it.
@@ -52,9 +76,15 @@ func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 	if err := unix.Stat(link, &st); err != nil {
 		return 0, err
 	}
+	return s.noteInode(link, &st, written, func() (*Inode, error) { return s.types.inodeAt(link) })
+}
+
+// noteInode is takeInode after stat(2). It calls describe if the inode is new.
+func (s *Snapshot) noteInode(link string, st *unix.Stat_t, written bool, describe func() (*Inode, error)) (uint32,
+	error) {
 	key := [2]uint64{st.Dev, st.Ino}
 	if s.numbers[key] == 0 {
-		in, err := inodeAt(link)
+		in, err := describe()
 		if err != nil {
 			return 0, err
 		}
@@ -199,13 +229,13 @@ func (r *Restorer) find(in *Inode) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	here, err := inodeAt(ownLink(fd))
+	here, err := r.types.inodeOf(fd, string(in.Path))
 	if err != nil {
 		return -1, err
 	}
-	boot, err := sys.BootID()
+	sameBoot := r.host.machine.Boot == r.Machine.Boot
 	same := here.Number == in.Number &&
-		(r.move == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
+		(r.move == nil || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
 	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group,

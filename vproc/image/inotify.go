@@ -72,7 +72,7 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 		return 0, err
 	}
 	defer func() { _ = unix.Close(fd) }()
-	in, err := inodeAt(ownLink(fd))
+	in, err := s.types.inodeAt(ownLink(fd))
 	if err != nil {
 		return 0, err
 	}

@@ -43,7 +43,7 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 // sharer is a process beside the Keeper that has the same end of a pipe, or the same socket; or 0. Of both ends
 // the reading one counts.
 func (s *Snapshot) sharer(f *openFile) int {
-	for _, h := range s.others.files[f.link] {
+	for _, h := range s.others.holders(f.link, f.inode) {
 		if !s.isKeeper(h) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
 			return h.pid
 		}

@@ -25,35 +25,33 @@ type kind struct {
 }
 
 // kinds is all of them; the first that a file is counts.
-func kinds() []kind {
-	return []kind{
-		{"eventfd", 2, anonymous("eventfd"), describeEventfd, reopenEventfd, nil},
-		{"signalfd", 1, anonymous("signalfd"), describeSignalfd, reopenSignalfd, nil},
-		{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
-		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
-		{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
-		{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
-		{kindQueue, 0, isQueue, describeQueue, reopenQueue, nil},
-		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
-		{kindSocket, 6, isSocket, describeSocket, reopenSocket, nil},
-		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
-		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
-		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
-		{"file", 0, isFile, describeFile, reopenFile, finishFile},
-		// What others find a file to be:
-		{kindCommon, 0, nil, nil, reopenCommon, nil},
-		{KindStream, 0, nil, nil, reopenStream, nil},
-		{kindSteered, 0, nil, nil, steeredOf, nil},
-		{kindLooped, 0, nil, nil, loopedOf, nil},
-		{kindServed, 0, nil, nil, servedOf, finishServed},
-		{kindOfNode, 0, nil, nil, reopenOfKernel, finishOfNode},
-		{kindCarrier, 6, nil, nil, reopenSocket, nil},
-		{kindPackets, 2, nil, nil, reopenPipe, nil},
-	}
+var kinds = [...]kind{
+	{"eventfd", 2, anonymous("eventfd"), describeEventfd, reopenEventfd, nil},
+	{"signalfd", 1, anonymous("signalfd"), describeSignalfd, reopenSignalfd, nil},
+	{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
+	{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
+	{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
+	{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
+	{kindQueue, 0, isQueue, describeQueue, reopenQueue, nil},
+	{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
+	{kindSocket, 6, isSocket, describeSocket, reopenSocket, nil},
+	{"device", 1, isDevice, describeDevice, reopenDevice, nil},
+	{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
+	{kindOfKernel, 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
+	{"file", 0, isFile, describeFile, reopenFile, finishFile},
+	// What others find a file to be:
+	{kindCommon, 0, nil, nil, reopenCommon, nil},
+	{KindStream, 0, nil, nil, reopenStream, nil},
+	{kindSteered, 0, nil, nil, steeredOf, nil},
+	{kindLooped, 0, nil, nil, loopedOf, nil},
+	{kindServed, 0, nil, nil, servedOf, finishServed},
+	{kindOfNode, 0, nil, nil, reopenOfKernel, finishOfNode},
+	{kindCarrier, 6, nil, nil, reopenSocket, nil},
+	{kindPackets, 2, nil, nil, reopenPipe, nil},
 }
 
 func kindOf(f *File) (kind, error) {
-	for _, k := range kinds() {
+	for _, k := range kinds {
 		if k.name == f.Kind && len(f.Values) >= k.values {
 			return k, nil
 		}
@@ -83,6 +81,14 @@ func reopenDevice(r *Restorer, f *File) (int, error) {
 
 // A file of the kernel is one of /proc or /sys. The process opens it itself, by its Path: some of these go by the
 // rights of who has opened them.
+
+const kindOfKernel = "kernel"
+
+// opensItself reports whether the process itself must open the file.
+func (f *File) opensItself() bool {
+	return f.Kind == kindOfKernel || f.Kind == kindOfNode || f.Kind == kindServed || f.Kind == kindPidfd ||
+		f.Kind == KindTerminal && f.Stream == 0
+}
 
 func isOfKernel(f *openFile) bool {
 	return strings.HasPrefix(f.link+"/", "/proc/") || strings.HasPrefix(f.link+"/", "/sys/")
@@ -114,7 +120,7 @@ func (r *Restorer) settle(f *File, fd int64) error {
 	b.Try(unix.SYS_LSEEK, fd, f.Offset, io.SeekStart)
 	f.spread(&b, int(fd))
 	b.Try(unix.SYS_CLOSE, fd)
-	return r.p.Main().Hurry(&b)
+	return r.p.Main().Run(&b)
 }
 
 // A file is a regular one or a directory: an Inode. Standard output and error become streams where that is not to be
@@ -142,7 +148,8 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	if is, err := s.takeAliased(f); is || err != nil {
 		return err
 	}
-	if f.Inode, err = s.takeInode(f.path(), f.mode() != unix.O_RDONLY); err != nil {
+	describe := func() (*Inode, error) { return s.types.inodeOf(f.own, f.link) }
+	if f.Inode, err = s.noteInode(f.path(), &f.stat, f.mode() != unix.O_RDONLY, describe); err != nil {
 		return err
 	}
 	in := s.Inodes[f.Inode-1]
@@ -152,7 +159,7 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 		}
 	}
 	if in.Unlinked {
-		return s.checkUnshared(f.Inode)
+		return s.checkUnshared(f.Inode, f.inode)
 	}
 	return nil
 }

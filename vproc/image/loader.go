@@ -90,7 +90,7 @@ func (r *Restorer) raiseSaveSizes() error {
 	for _, at := range r.saveSizes {
 		var size uint64
 		err := r.p.Read(at, &size)
-		size = max(size, (uint64(localLayout().Size)+saveOverhead)&^(alignment-1))
+		size = max(size, (uint64(r.host.machine.Xsave.Size)+saveOverhead)&^(alignment-1))
 		if err == nil {
 			_, err = r.p.Memory.WriteAt(inject.Bytes(size), int64(at))
 		}

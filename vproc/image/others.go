@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/inspect"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -16,12 +17,15 @@ import (
 // others is what the other processes of this machine have.
 type others struct {
 	but    func(pid int) bool
-	files  map[string][]holder // by what their links say
-	mapped map[string]int      // a process, by device and inode as in proc_pid_maps(5)
+	files  map[string][]holder             // by what their links say; with listed, a cache
+	listed map[uint64][]inspect.Descriptor // by inode number; nil without an Inspector
+	mapped map[string]int                  // a process, by device and inode as in proc_pid_maps(5)
 }
 
 // holder is a descriptor of a process.
 type holder struct{ pid, fd int }
+
+func holderOf(d inspect.Descriptor) holder { return holder{int(d.PID), int(d.FD)} }
 
 func (h holder) path() string { return pathOf(h.pid, "fd/"+strconv.Itoa(h.fd)) }
 
@@ -58,12 +62,56 @@ func (o *others) pids() []int {
 	return slices.DeleteFunc(all, o.but)
 }
 
-// find looks at their descriptors. This process is one of them, so it must not hold any for the snapshot meanwhile.
-func (o *others) find() {
+// findOthers looks at their descriptors, once. This process is one of them, so it must not hold any for the snapshot
+// meanwhile.
+func (s *Snapshot) findOthers() {
+	o := s.others
 	if o.files != nil {
 		return
 	}
-	o.files = map[string][]holder{}
+	if o.files = map[string][]holder{}; s.survey.inspector != nil {
+		if listed, err := s.listDescriptors(s.survey.inspector); err == nil {
+			o.listed = listed
+			return
+		}
+	}
+	o.readLinks()
+}
+
+// listDescriptors returns at least those about which others will be asked.
+func (s *Snapshot) listDescriptors(in *inspect.Inspector) (map[uint64][]inspect.Descriptor, error) {
+	if s.set != nil || slices.ContainsFunc(s.open, (*openFile).carries) { // not all files are known yet
+		return in.Descriptors(0)
+	}
+	inodes, anonymous, files := map[uint64]bool{}, map[uint64]bool{}, map[uint64]bool{}
+	for _, f := range s.open {
+		if strings.HasPrefix(f.link, "anon_inode:") { // most of these have one inode in common
+			anonymous[f.inode] = true
+		} else if f.shareable() {
+			inodes[f.inode] = true
+		}
+	}
+	for _, a := range s.areas {
+		if a.has("ms") {
+			inodes[a.inode()] = true
+		}
+	}
+	if len(anonymous) > 0 {
+		own, err := in.Descriptors(s.p.PID)
+		if err != nil {
+			return nil, err
+		}
+		for inode := range anonymous {
+			for _, d := range own[inode] {
+				files[d.File] = true
+			}
+		}
+	}
+	return in.Holders(inodes, files)
+}
+
+// readLinks lists all their descriptors from proc(5).
+func (o *others) readLinks() {
 	var link [unix.PathMax]byte
 	for _, pid := range o.pids() {
 		dir, err := os.Open(pathOf(pid, "fd"))
@@ -81,10 +129,42 @@ func (o *others) find() {
 	}
 }
 
+// holders returns their descriptors with a link. inode is the file's number in proc_pid_fdinfo(5) or
+// proc_pid_maps(5), which can differ from that of stat(2). The result for a link never changes.
+func (o *others) holders(link string, inode uint64) []holder {
+	found, known := o.files[link]
+	if known || o.listed == nil {
+		return found
+	}
+	o.files[link] = o.withLink(link, inode)
+	return o.files[link]
+}
+
+func (o *others) withLink(link string, inode uint64) (found []holder) {
+	for _, d := range o.listed[inode] {
+		if h := holderOf(d); !o.but(h.pid) {
+			if its, _ := os.Readlink(h.path()); its == link { // else it was closed, or is of another file system
+				found = append(found, h)
+			}
+		}
+	}
+	return found
+}
+
 // sharer is a process that has the same open file description, or 0.
 func (o *others) sharer(f *openFile) int {
-	for _, h := range o.files[f.link] {
-		if f.same(h) {
+	if o.listed == nil {
+		for _, h := range o.files[f.link] {
+			if f.same(h) {
+				return h.pid
+			}
+		}
+		return 0
+	}
+	listed := o.listed[f.inode]
+	own := slices.IndexFunc(listed, func(d inspect.Descriptor) bool { return !f.Passed && holderOf(d) == f.holder })
+	for _, d := range listed {
+		if h := holderOf(d); (own < 0 || d.File == listed[own].File) && !o.but(h.pid) && f.same(h) {
 			return h.pid
 		}
 	}
@@ -106,9 +186,8 @@ func Inheritors(pid int) []int32 {
 	})
 }
 
-// unused fails if one of them has an unlinked inode open or mapped.
-func (o *others) unused(in *Inode) error {
-	o.find()
+// unused fails if one of them has an unlinked inode open or mapped. See holders for inode.
+func (o *others) unused(in *Inode, inode uint64) error {
 	if o.mapped == nil {
 		o.mapped = map[string]int{}
 		for _, pid := range o.pids() {
@@ -119,7 +198,11 @@ func (o *others) unused(in *Inode) error {
 		}
 	}
 	by := o.mapped[fmt.Sprintf("%02x:%02x %d", unix.Major(in.Device), unix.Minor(in.Device), in.Number)]
-	for _, h := range o.files[string(in.Path)] {
+	holders := o.files[string(in.Path)]
+	if o.listed != nil { // unlinked files can have the same link
+		holders = o.withLink(string(in.Path), inode)
+	}
+	for _, h := range holders {
 		var st unix.Stat_t
 		if unix.Stat(h.path(), &st) == nil && st.Dev == in.Device && st.Ino == in.Number {
 			by = h.pid

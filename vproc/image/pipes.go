@@ -17,7 +17,7 @@ const kindPackets = "packets"
 func isPipe(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFIFO }
 
 func describePipe(s *Snapshot, f *openFile) error {
-	switch holders := s.others.files[f.link]; {
+	switch holders := s.others.holders(f.link, f.inode); {
 	case len(holders) > 0:
 		return s.leavePipe(f, sharedWith(holders[0].pid))
 	case !strings.HasPrefix(f.link, "pipe:"):
@@ -45,7 +45,7 @@ func describePipe(s *Snapshot, f *openFile) error {
 func (s *Snapshot) packets(f *openFile) bool {
 	direct := func(o *openFile) bool { return o.link == f.link && o.Flags&unix.O_DIRECT != 0 }
 	return slices.ContainsFunc(s.open, direct) ||
-		f.mode() == unix.O_RDONLY && slices.ContainsFunc(s.others.files[f.link], func(h holder) bool {
+		f.mode() == unix.O_RDONLY && slices.ContainsFunc(s.others.holders(f.link, f.inode), func(h holder) bool {
 			flags, _ := h.flags()
 			return flags&unix.O_DIRECT != 0
 		})

@@ -30,6 +30,7 @@ type Precopy struct {
 	*Process // provisional
 	Sent     int64
 
+	host            *Host
 	uffd            int
 	pagemap, memory *os.File
 }
@@ -49,7 +50,7 @@ func (s *Snapshot) Precopy() (c *Precopy, err error) {
 	if err != nil {
 		return nil, err
 	}
-	c = &Precopy{Process: s.Process}
+	c = &Precopy{Process: s.Process, host: s.host}
 	c.uffd, err = s.p.File(int(fd))
 	_, err1 := main.Call("close", unix.SYS_CLOSE, fd)
 	var err2, err3 error
@@ -80,6 +81,7 @@ func (c *Precopy) Close() {
 
 // Write writes what follows the description, until the rounds are short or do not get shorter.
 func (c *Precopy) Write(w *Writer) error {
+	defer w.borrow(c.host)()
 	for round, before := 1, int64(0); round <= maxRounds; round++ {
 		size := int64(0)
 		for _, a := range c.Areas {

@@ -46,7 +46,7 @@ func TestThisProcessor(t *testing.T) {
 			return err
 		}
 		defer seized.Kill()
-		state, err := xstateOf(seized.Main())
+		state, err := xstateOf(seized.Main(), make([]byte, maxXstate))
 		if want := localLayout().Size; len(state) != int(want) {
 			t.Errorf("ptrace returns %d bytes, and CPUID says %d", len(state), want)
 		}
@@ -110,20 +110,18 @@ func TestXsaveLayouts(t *testing.T) {
 // One kernel's vDSO is accepted on another processor, unless a thread is within replaced code.
 func TestPatchedVdso(t *testing.T) {
 	needAMD64(t)
-	here, err := thisMachine()
-	testkit.Must(t, err)
-	text, err := ownVdso()
-	testkit.Must(t, err)
+	h := plainHost(t)
+	here, text := h.machine, h.vdso
 	const start, offset, ipField = 1 << 20, 2000, 16 * 8
 	thread := &Thread{Registers: make([]byte, 27*8)}
 	binary.NativeEndian.PutUint64(thread.Registers[ipField:], start+offset)
-	r := Restorer{Process: &Process{Machine: &Machine{VdsoId: here.VdsoId}, Threads: []*Thread{thread},
+	r := Restorer{host: h, Process: &Process{Machine: &Machine{VdsoId: here.VdsoId}, Threads: []*Thread{thread},
 		Areas: []*Area{{Start: start, Kernels: "[vdso]"}}}}
 	for at, refused := range map[int]bool{offset - 1: true, offset: false, offset - 100: false} {
 		patched := slices.Clone(text)
 		patched[at]++
 		thread.VdsoCode = r.codeBefore(thread, patched)
-		if err := r.checkVdso(here); (err != nil) != refused {
+		if err := r.checkVdso(); (err != nil) != refused {
 			t.Errorf("a difference at %d: %v", at, err)
 		}
 	}

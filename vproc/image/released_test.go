@@ -55,13 +55,11 @@ func adaptToHost(t *testing.T, p *Process) {
 		}
 		defer seized.Kill()
 		main.Tid = int32(seized.PID)
-		main.Xstate, err = xstateOf(seized.Main())
+		main.Xstate, err = xstateOf(seized.Main(), make([]byte, maxXstate))
 		return err
 	}))
 	_ = donor.Wait() // it was killed
-	var err error
-	p.Machine, err = thisMachine()
-	testkit.Must(t, err)
+	p.Machine = plainHost(t).machine
 	p.Limits, main.Settings = nil, nil
 	p.Credentials.Permitted, p.Credentials.Effective, p.Credentials.Bounding = 0, 0, 0
 	p.Areas = slices.DeleteFunc(p.Areas, func(a *Area) bool { return a.Kernels != "" })

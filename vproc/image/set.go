@@ -121,20 +121,20 @@ func (s *Set) share(f *openFile) (described bool) {
 
 // borrowEnds is for a pipe or a socket of which no process but those of the set has an end.
 func (s *Snapshot) borrowEnds(f *openFile) error {
-	other := f.link
+	other, inode := f.link, f.inode
 	if strings.HasPrefix(f.link, "socket:") {
 		own, err := s.copyOf(f)
 		if err != nil {
 			return err
 		}
 		if d, err := usock.Diagnose(own); err == nil { // else it is not of unix(7)
-			other = fmt.Sprintf("socket:[%d]", d.Peer)
+			other, inode = fmt.Sprintf("socket:[%d]", d.Peer), d.Peer
 		}
 		_ = unix.Close(own)
 	} else if !strings.HasPrefix(f.link, "pipe:") {
 		return nil
 	}
-	if len(s.others.files[f.link])+len(s.others.files[other]) > 0 {
+	if len(s.others.holders(f.link, f.inode))+len(s.others.holders(other, inode)) > 0 {
 		return nil
 	}
 	for _, o := range s.set.files {

@@ -62,7 +62,7 @@ func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 	if !strings.HasPrefix(f.link, "pipe:") || stream < 0 || f.mode() != modeOf(stream) {
 		return false, nil
 	}
-	for _, h := range s.others.files[f.link] {
+	for _, h := range s.others.holders(f.link, f.inode) {
 		if h.pid != os.Getpid() && !s.isKeeper(h) && !s.streams.Shared {
 			return false, sharedWith(h.pid)
 		}

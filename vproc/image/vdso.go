@@ -67,15 +67,15 @@ func (p *Process) codeBefore(t *Thread, text []byte) []byte {
 
 // takeVdsoPositions records what checkVdso needs. It follows all steps that change a thread's registers.
 func (s *Snapshot) takeVdsoPositions() error {
-	text, err := ownVdso()
 	for _, t := range s.Threads {
-		t.VdsoCode = s.codeBefore(t, text)
+		t.VdsoCode = s.codeBefore(t, s.host.vdso)
 	}
-	return err
+	return nil
 }
 
 // checkVdso fails unless the process can use the vDSO of the machine here.
-func (r *Restorer) checkVdso(here *Machine) error {
+func (r *Restorer) checkVdso() error {
+	here := r.host.machine
 	if bytes.Equal(here.Vdso, r.Machine.Vdso) {
 		return nil
 	}
@@ -83,12 +83,11 @@ func (r *Restorer) checkVdso(here *Machine) error {
 		return fmt.Errorf("it ran on Linux %s, whose vDSO differs from that of Linux %s here; use the same kernel",
 			r.Machine.Kernel, here.Kernel)
 	}
-	text, err := ownVdso()
 	for _, t := range r.Threads {
-		if err == nil && !bytes.Equal(t.VdsoCode, r.codeBefore(t, text)) {
+		if !bytes.Equal(t.VdsoCode, r.codeBefore(t, r.host.vdso)) {
 			return fmt.Errorf("thread %d is at an instruction of the vDSO that this processor does not use; try again",
 				t.Tid)
 		}
 	}
-	return err
+	return nil
 }

@@ -112,7 +112,7 @@ func (l *XsaveLayout) checkAltstack(t *Thread) error {
 
 // checkRegisters fails unless the process's registers fit this processor, and converts them.
 func (r *Restorer) checkRegisters() error {
-	here, old := localLayout(), r.Machine.Xsave
+	here, old := r.host.machine.Xsave, r.Machine.Xsave
 	if old == nil { // an earlier release has written the image
 		if size := len(r.Threads[0].Xstate); size != int(here.Size) {
 			return fmt.Errorf("it ran on a processor with %d bytes of XSAVE state, and this one has %d", size,
@@ -150,9 +150,9 @@ func (r *Restorer) xstateFor(i int) []byte {
 	return r.xstates[i]
 }
 
-// askTiles adds the question for the AMX permission to a batch. After that has run, the result records the answer.
-// ptrace(2) can set the tile registers only in a thread that has used them, so they must not be in use.
-func (s *Snapshot) askTiles(b *inject.Batch) func() error {
+// askTiles asks for the AMX permission. ptrace(2) can set the tile registers only in a thread that has used them, so
+// they must not be in use.
+func (s *Snapshot) askTiles(b *inject.Batch) answer {
 	permitted := make([]byte, 8)
 	call := b.Try(sysArchPrctl, archGetPermission, permitted)
 	return func() error {

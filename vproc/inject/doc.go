@@ -5,10 +5,13 @@
 // registers and signal mask and return to the interrupted code. The tracer can therefore die at any time, leaving only
 // one extra mapping in the process. After Release, interrupted calls continue with their remaining timeout (sleep.go).
 //
-// Occupy is the alternative for a process that is about to be replaced by another. An occupied process executes many
-// calls at once, may lose all its memory, and dies with its tracer.
+// Occupy is the alternative for a process that is about to be replaced by another. An occupied process may lose
+// all its memory, and dies with its tracer.
 //
 // Park makes either kind of process wait for the next tracer instead, which can then Recover it.
+//
+// Each call costs two stops, unless the process is occupied or parked. Its threads then execute whole batches, at the
+// same time, with one stop each (loop.go). They finish these batches even if the tracer dies.
 //
 // Tracee provides the underlying ptrace requests, also to packages that wait for stops themselves.
 //

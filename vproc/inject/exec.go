@@ -44,7 +44,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 func (p *Process) Reopen() (err error) {
 	main := p.Main()
 	*p = Process{PID: p.PID, bound: p.bound, Threads: []*Thread{main}, heard: map[int]unix.WaitStatus{}}
-	main.Rseq = Rseq{}
+	main.Rseq, main.status = Rseq{}, nil
 	if p.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		return err
 	}

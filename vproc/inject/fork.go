@@ -7,6 +7,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
 )
 
 // Fork has a thread that is at the end of a system call make a child, as if that call had been fork(2) of the C
@@ -48,6 +50,9 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 		child.Registers, child.Mask = t.Registers, t.Mask
 		child.Registers.AX = 0
 		err = p.Tidy()
+	}
+	if err == nil {
+		p.Maps, err = proc.File(p.PID, "maps")
 	}
 	if err != nil {
 		p.End()

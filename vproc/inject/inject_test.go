@@ -77,7 +77,7 @@ func TestTracerDies(t *testing.T) {
 			if err == nil {
 				err = p.Main().diverted(func() (err error) {
 					for range stops {
-						err = errors.Join(err, p.Main().until(unix.PtraceSyscall, SyscallStop))
+						err = errors.Join(err, p.Main().toSyscall())
 					}
 					ended <- err
 					runtime.Goexit()

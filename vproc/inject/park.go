@@ -1,6 +1,7 @@
 package inject
 
 import (
+	"fmt"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -42,7 +43,51 @@ func (p *Process) Park(filtered bool) error {
 	if p.parkAt = parkOffset; filtered {
 		p.parkAt = spinOffset
 	}
-	return p.storeAll()
+	p.held = false
+	return p.hold()
+}
+
+// hold puts all threads into a parkedTrampoline, unless they are there. They stay in it between calls.
+func (p *Process) hold() error {
+	if p.held {
+		return nil
+	}
+	if err := p.gather(); err != nil {
+		return err
+	}
+	if _, err := p.Memory.WriteAt(parkedTrampoline(p.code, max(p.parkAt, parkOffset)), int64(p.code)); err != nil {
+		return fmt.Errorf("write to the vDSO: %w", err)
+	}
+	for _, t := range p.Threads {
+		if err := t.divert(); err != nil {
+			return err
+		}
+		t.astray = true
+	}
+	p.held = true
+	return nil
+}
+
+// gather moves the threads that are in the trampoline to parkCode, so that the rest of it can be replaced.
+func (p *Process) gather() error {
+	for _, t := range p.Threads {
+		if !t.astray {
+			continue
+		}
+		if err := t.tracee().SetRegisters(t.Registers.Calling(p.code+p.parkAt, 0, [6]uint64{})); err != nil {
+			return err
+		}
+		t.astray = false
+	}
+	return nil
+}
+
+// moveCode makes the trampoline's place one where no thread is.
+func (p *Process) moveCode(to uint64, covered []byte) {
+	p.code, p.covered, p.held = to, covered, false
+	for _, t := range p.Threads {
+		t.astray = false
+	}
 }
 
 // Unpark lets the program continue if the tracer dies. The State is then no longer needed.
@@ -50,26 +95,19 @@ func (p *Process) Unpark() error {
 	if p.parkAt == 0 {
 		return nil
 	}
-	p.parkAt = 0
-	return p.storeAll()
-}
-
-// storeAll calls store for each thread, through the trampoline so that the registers and the mask change together.
-func (p *Process) storeAll() error {
-	for _, t := range p.Threads {
-		if err := t.diverted(func() error { return nil }); err != nil {
-			return err
+	if p.occupied { // it has no program yet
+		p.Bind()
+		p.parkAt = 0
+		return nil
+	}
+	err := p.gather()
+	p.parkAt, p.held = 0, false
+	for _, t := range p.Threads { // through the trampoline, so that the registers and the mask change together
+		if err == nil {
+			err = t.diverted(func() error { return nil })
 		}
 	}
-	return nil
-}
-
-// untraced returns the registers and signal mask with which the thread continues if the tracer dies.
-func (t *Thread) untraced() (Registers, uint64) {
-	if t.p.parkAt == 0 {
-		return t.Registers, t.Mask
-	}
-	return t.Registers.Calling(t.p.code+t.p.parkAt, 0, [6]uint64{}), ^uint64(0)
+	return err
 }
 
 func (t *Thread) inTrampoline() bool { return t.Registers.IP-t.p.code < trampolineSize }
@@ -115,12 +153,4 @@ func (p *Process) Vacate(vdso uint64, filtered bool) error {
 		return err
 	}
 	return p.dropScratch()
-}
-
-// catchTrap parks a thread that reaches the end of Hurry without a tracer.
-func (p *Process) catchTrap() error {
-	const restorer = 0x04000000 // SA_RESTORER, which x86-64 requires
-	var b Batch
-	b.Call("sigaction", unix.SYS_RT_SIGACTION, unix.SIGTRAP, b.Words(p.code+p.parkAt, restorer, 0, ^uint64(0)), 0, 8)
-	return p.Main().Run(&b)
 }

@@ -80,21 +80,43 @@ func (r Registers) Calling(at uint64, nr int, a [6]uint64) Registers {
 // trampolineSize is the room for one, in bytes.
 const trampolineSize = 176
 
+// loopOffset is the position of loop in a parkedTrampoline.
+const loopOffset = 56
+
+// Numbers of registers in instructions.
+const regAX, regCX, regDX, regSI, regDI = 0, 1, 2, 6, 7
+
+// load appends MOVQ instructions for pairs of a register and a value.
+func load(code []byte, pairs ...uint64) []byte {
+	for p := range slices.Chunk(pairs, 2) {
+		code = binary.LittleEndian.AppendUint64(append(code, 0x48|byte(p[0]>>3), 0xb8|byte(p[0]&7)), p[1])
+	}
+	return code
+}
+
+// beginTrampoline returns instructions for an address that make a call, and then set the mask of endTrampoline.
+func beginTrampoline(at uint64) []byte {
+	code := append(make([]byte, 0, trampolineSize), 0x0f, 0x05) // SYSCALL
+	return append(load(code, regAX, unix.SYS_RT_SIGPROCMASK, regDI, unix.SIG_SETMASK, regSI, at+trampolineSize-8,
+		regDX, 0, 10, 8), 0x0f, 0x05)
+}
+
+func endTrampoline(code []byte, mask uint64) []byte {
+	return binary.LittleEndian.AppendUint64(append(code[:parkOffset], parkCode...), mask)
+}
+
 // trampoline is instructions for an address that make a call, and go on with these registers and this signal mask.
 // They use neither stack nor flags.
 func trampoline(at uint64, r Registers, mask uint64) []byte {
-	const ax, cx, dx, si, di = 0, 1, 2, 6, 7
-	code := []byte{0x0f, 0x05}      // SYSCALL
-	load := func(pairs ...uint64) { // MOVQ $value, register
-		for p := range slices.Chunk(pairs, 2) {
-			code = binary.LittleEndian.AppendUint64(append(code, 0x48|byte(p[0]>>3), 0xb8|byte(p[0]&7)), p[1])
-		}
-	}
-	load(ax, unix.SYS_RT_SIGPROCMASK, di, unix.SIG_SETMASK, si, at+trampolineSize-8, dx, 0, 10, 8)
-	code = append(code, 0x0f, 0x05)
-	load(ax, r.AX, cx, r.CX, dx, r.DX, si, r.SI, di, r.DI, 8, r.R8, 9, r.R9, 10, r.R10, 11, r.R11)
+	code := load(beginTrampoline(at), regAX, r.AX, regCX, r.CX, regDX, r.DX, regSI, r.SI, regDI, r.DI, 8, r.R8,
+		9, r.R9, 10, r.R10, 11, r.R11)
 	// JMP to the address that follows
-	code = binary.LittleEndian.AppendUint64(append(code, 0xff, 0x25, 0, 0, 0, 0), r.IP)
-	code = append(append(code, make([]byte, int(parkOffset)-len(code))...), parkCode...)
-	return binary.LittleEndian.AppendUint64(code, mask)
+	return endTrampoline(binary.LittleEndian.AppendUint64(append(code, 0xff, 0x25, 0, 0, 0, 0), r.IP), mask)
+}
+
+// parkedTrampoline is like trampoline, but blocks all signals and jumps to the offset parkAt. It is the same for all
+// threads, and has room for loop, which ends with the same jump.
+func parkedTrampoline(at, parkAt uint64) []byte {
+	park := func(code []byte) []byte { return append(code, 0xeb, byte(int(parkAt)-len(code)-2)) } // JMP
+	return endTrampoline(park(append(park(beginTrampoline(at)), loop...)), ^uint64(0))
 }

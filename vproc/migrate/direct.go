@@ -45,7 +45,8 @@ func (eng *Engine) openTunnel(owner id.Node) {
 		case err == nil:
 			eng.steering.ServeOwner(owner, conn)
 		case errors.Is(err, errors.ErrUnsupported):
-			eng.c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
+			node := binary.BigEndian.AppendUint16(nil, uint16(owner))
+			eng.c.Notify(protocol.Message(protocol.MsgOpenTunnel, node...))
 		} // after other errors, package steer asks again
 		eng.tunnelsMu.Lock()
 		defer eng.tunnelsMu.Unlock()

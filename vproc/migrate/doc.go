@@ -6,7 +6,7 @@
 //
 // Start reading at migration.go, which has the steps in order:
 //
-//  1. Prepare the sockets while the processes still run.
+//  1. Prepare the target and the sockets while the processes still run.
 //  2. Freeze the processes with ptrace(2).
 //  3. Dump their state (package image).
 //  4. Restore frozen copies on the target.
@@ -24,6 +24,7 @@
 //	stream.go, query.go                      the protocol between source and target
 //	source.go, group.go, route.go            one process on the source; several; leaving home or another node
 //	target.go, group_target.go               one process on the target; several
+//	early.go                                 creating the task on the target before the freeze
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
 //	recover.go, recover_target.go            finishing a migration after a crash of rexecd
 //	group_commit.go                          finishing the commit of a group after such a crash
@@ -32,10 +33,10 @@
 //
 // # Goroutines, locks and limits
 //
-// During a migration, each side has a thread for ptrace(2), and the target also has a reader goroutine. The
-// source has one that reads from the node daemon, which has two for each stream that is not direct. Each direct tunnel
-// has one. EngineConfig.Tasks owns those that finish post-copy or an interrupted migration, and those that free old
-// memory.
+// During a migration, each side has a thread for ptrace(2), and the target also has a reader goroutine. For
+// rfork, a goroutine surveys the parent while that forks. The source has one that reads from the node daemon, which
+// has two for each stream that is not direct. Each direct tunnel has one. EngineConfig.Tasks owns those that finish
+// post-copy or an interrupted migration, and those that free old memory.
 //
 // The Lock in each configuration belongs to the daemon, and is never held while calling Host. The other locks are leaf
 // locks.

@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/inspect"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/steer"
 )
@@ -49,6 +51,10 @@ type Engine struct {
 	commits     []*storedCommit // likewise
 	pending     map[*pending]bool
 
+	host      func() (*image.Host, error) // examines this machine once
+	loading   sync.Once
+	inspector *inspect.Inspector // see survey
+
 	dialers   sync.WaitGroup // of openTunnel
 	tunnelsMu sync.Mutex
 	tunnels   map[id.Node]bool // direct tunnels that are open or opening
@@ -58,7 +64,7 @@ type Engine struct {
 // Close.
 func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{},
-		tunnels: map[id.Node]bool{}}
+		tunnels: map[id.Node]bool{}, host: sync.OnceValues(image.NewHost)}
 	e.pages = newPageService(e)
 	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel,
 		Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
@@ -124,4 +130,22 @@ func (eng *Engine) Disconnect() {
 func (eng *Engine) Close() {
 	eng.steering.Close()
 	eng.dialers.Wait()
+	eng.loading.Do(func() {})
+	eng.inspector.Close()
+}
+
+// survey begins the snapshot of a process that still runs. The first call loads the BPF iterators.
+func (eng *Engine) survey(pid id.PID) (*image.Survey, error) {
+	host, err := eng.host()
+	if err != nil {
+		return nil, err
+	}
+	eng.loading.Do(func() {
+		var err error
+		if eng.inspector, err = inspect.Load(); err != nil {
+			eng.log.Info("cannot load BPF iterators; migrating processes will be frozen for longer",
+				"op", "migrate", "err", err)
+		}
+	})
+	return host.Survey(int(pid), eng.inspector), nil
 }

@@ -77,6 +77,9 @@ const newMemberTimeout = 100 * time.Millisecond
 
 // awaitNewMembers fails unless new members of the process group exit soon. They and their pipes would stay behind.
 func (g group) awaitNewMembers(eng *Engine) error {
+	if !slices.ContainsFunc(g, func(m *source) bool { return m.Group }) {
+		return nil
+	}
 	newMember := func() int32 {
 		for _, m := range g {
 			own, _ := proc.RelativesOf(int32(m.PID))

@@ -114,4 +114,5 @@ type Outcome interface {
 
 // ServeSurrogate starts the caller of a new surrogate. pending has the siginfo_t of the signals that migrated with the
 // process. It calls held as soon as rexecd can delay the surrogate's parent, or with false if the surrogate is dead.
-type ServeSurrogate func(pending [][]byte, held func(bool))
+// The result is closed when the surrogate has shed the rest of the process.
+type ServeSurrogate func(pending [][]byte, held func(bool)) (ready <-chan struct{})

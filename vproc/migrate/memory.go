@@ -11,6 +11,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
@@ -64,6 +65,38 @@ type memory struct {
 	pre        precopy
 	pageServer *postcopy.Loan // nil without post-copy
 	committed  bool           // the target now depends on pageServer
+
+	postcopyLikely bool   // see expectsPostcopy
+	releaseHolder  func() // see postcopy.Service.PrepareLoan; may be nil
+}
+
+// expectsPostcopy guesses the result of chooseMemory and postpone for a process that still runs.
+func (m *source) expectsPostcopy() bool {
+	if m.DryRun || m.Memory != "" {
+		return !m.DryRun && m.Memory == api.MemoryPost
+	}
+	if m.Call == nil && !m.NoPrecopy && !m.goesHome() {
+		return false
+	}
+	var kB int64
+	status, _ := proc.File(int(m.PID), "status") // then it has no memory
+	_, _ = fmt.Sscan(string(proc.Field(status, "RssAnon")), &kB)
+	return !m.rates.fitsFreeze(m.To, kB<<10)
+}
+
+// readAhead does the work of a snapshot and of post-copy that need not wait for the freeze. pid is the process, or the
+// parent of rfork. endAhead must follow, even after an error.
+func (m *source) readAhead(eng *Engine, pid id.PID) (err error) {
+	if m.survey, err = eng.survey(pid); m.postcopyLikely {
+		m.releaseHolder = m.PrepareLoan()
+	}
+	return err
+}
+
+func (m *source) endAhead() {
+	if m.survey.Close(); m.releaseHolder != nil {
+		m.releaseHolder()
+	}
 }
 
 // chooseMemory selects the transfer mode at the first freeze. It returns errPrecopy if the process must resume for
@@ -186,10 +219,10 @@ func (t *target) CanPull() bool {
 		return false
 	}
 	if !t.atHome {
-		return postcopy.Guarded(int(t.pid))
+		return t.guarded()
 	}
 	guarded := false
-	err := t.cmd.InspectSurrogate(func() { guarded = postcopy.Guarded(int(t.pid)) })
+	err := t.cmd.InspectSurrogate(func() { guarded = t.guarded() })
 	return err == nil && guarded
 }
 

@@ -69,6 +69,7 @@ func (g group) migrateFrozen(eng *Engine) error {
 		set = image.NewSet(g[0].Token[:], g.processes())
 	}
 	defer g.endRoutes()
+	g.openEarly(eng) // if that was too early for prepare
 	requests, err := g.dump(eng, set)
 	if err != nil {
 		return err
@@ -88,8 +89,22 @@ func (g group) migrateFrozen(eng *Engine) error {
 	return g.commit(eng, set.Shares())
 }
 
-// prepare is step 1. It readies the sockets and other files while the processes still run.
+// prepare is step 1. It readies the target, the sockets and other files while the processes still run.
 func (g group) prepare(eng *Engine) error {
+	first := g[0]
+	if first.Names == nil { // execve(2) would change what is sent
+		g.openEarly(eng)
+	}
+	for _, m := range g {
+		if err := m.readAhead(eng, m.PID); err != nil {
+			return err
+		}
+	}
+	if first.Call == nil { // otherwise the process is already waiting
+		if err := first.awaitEarly(); err != nil {
+			return err
+		}
+	}
 	for _, m := range g {
 		if err := g.ignoreExited(m, m.prepare(eng)); err != nil {
 			return err
@@ -104,7 +119,10 @@ func (m *source) prepare(eng *Engine) (err error) {
 		return err
 	}
 	m.files.Cache = m.Call != nil && m.Call.Perf
-	if fds := descriptorsOf(m.PID, "socket:"); len(fds) > 0 && m.Call == nil {
+	if m.Call != nil {
+		return nil
+	}
+	if fds := descriptorsOf(m.PID, "socket:"); len(fds) > 0 {
 		m.files.Quiet(eng.ctx, fds)
 	}
 	return nil
@@ -142,7 +160,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
-	s, err := image.Take(m.p, m.Filters,
+	s, err := image.Take(m.p, m.survey, m.Filters,
 		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set})
 	if err != nil {
 		return err
@@ -150,8 +168,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 	if m.Call != nil {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
-	m.snapshot, s.Ancestors, s.DryRun = s, ancestorsOf(int32(m.PID)), m.DryRun
-	s.Context = uint32(m.Context)
+	m.snapshot, s.DryRun, s.Context = s, m.DryRun, uint32(m.Context)
 	return cmp.Or(s.Bound(), checkChildren(s.Process), m.checkLaunch(s))
 }
 
@@ -166,11 +183,18 @@ func (g group) restore(eng *Engine, requests []*protocol.Request) error {
 	return nil
 }
 
-// restoreGuest is step 4 on a target other than the home node. It returns when the process runs, or never will.
-func (t *target) restoreGuest(in *image.Reader) error {
-	return t.cmd.Create(in.Process, func(p *inject.Process) error {
-		if err := t.restoreImage(p, in); err != nil {
-			t.cmd.Abandon(p, in.Process.Members)
+// restoreGuest is step 4 on a target other than the home node. It returns when the process runs, or never will. in is
+// nil if dump is an outline.
+func (t *target) restoreGuest(dump *image.Process, in *image.Reader) error {
+	return t.cmd.Create(dump, func(p *inject.Process) (err error) {
+		if in == nil {
+			in, err = t.awaitHead(p, dump)
+		}
+		if err == nil {
+			err = t.restoreImage(p, in)
+		}
+		if err != nil {
+			t.cmd.Abandon(p, dump.Members)
 			return err
 		}
 		return t.run(p)
@@ -194,13 +218,16 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 			return err
 		}
 	}
+	r.BooksLater = true // while the source commits
 	if err = r.Restore(p); err == nil && t.beginRecord(r.Process) {
 		err = t.storeCopy(r, p)
 	}
 	if r.Close(); err != nil {
 		return err
 	}
-	if err = t.awaitCommit(); err == nil {
+	t.reportReady()
+	r.Account().Book(p.PID)
+	if err = t.awaitDecision(); err == nil {
 		t.engine.resumeIPC(p, r.Notifications())
 	}
 	return err
@@ -223,7 +250,8 @@ func (t *target) restoreHome(in *image.Reader) error {
 		return err
 	}
 	t.storeImage(r)
-	if err := t.awaitCommit(); err != nil {
+	t.reportReady()
+	if err := t.awaitDecision(); err != nil {
 		return err
 	}
 	t.awaitTurn()
@@ -285,22 +313,24 @@ func (t *target) run(p *inject.Process) error {
 		t.cmd.Publish()
 	}
 	t.End(true)
+	// The transfer of pages comes second, because it would delay the release. The next migration of the process waits
+	// until this one is no longer pending, and so cannot leave a second record.
+	err := p.Release()
 	t.pull.Runs()
-	return release(p, t.record)
+	t.record.Drop()
+	return err
 }
 
 var errAborted = errors.New("the source aborted the migration")
 
-// awaitCommit reports that the copy is ready, and waits until the source commits or aborts. A timeout never decides
-// this.
-func (t *target) awaitCommit() error {
+// reportReady tells the source that it may commit.
+func (t *target) reportReady() {
 	_, _ = t.stream.Write(protocol.Frame(frameReady)) // the frame may arrive despite an error
 	t.ready.Store(true)
 	t.listening.Go(t.listen)
-	return t.awaitDecision()
 }
 
-// awaitDecision returns nil when the source has committed.
+// awaitDecision returns nil when the source has committed. A timeout never decides this.
 func (t *target) awaitDecision() error {
 	for {
 		select {
@@ -357,6 +387,9 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		}
 		if m.ReportCommit {
 			m.reply(replyCommitted, wire.Append(nil, m.PID)...)
+		}
+		if m.running != nil {
+			m.running()
 		}
 	}
 	return err
@@ -424,6 +457,7 @@ func (g group) abort(cause error) error {
 func (m *source) abort(cause error) error {
 	p, files := m.p, m.files
 	m.snapshot.Close()
+	m.endAhead()
 	if m.p, m.files = nil, nil; files != nil {
 		files.End(false)
 	}

@@ -8,6 +8,7 @@ import (
 	"ssi/internal/ctxnode"
 	"ssi/internal/id"
 	"ssi/internal/sys"
+	"ssi/vproc/image"
 )
 
 // findMounts sets the order's expected mount namespace and its context node.
@@ -35,14 +36,53 @@ func mountNamespace(pid id.PID) uint64 {
 	return st.Ino
 }
 
+// mounts is a result of Mounts that nobody has taken yet.
+type mounts struct {
+	context  id.Node
+	ns, root int
+}
+
+// openMounts calls Mounts in advance, for a frozen task. Prepare repeats a call that fails.
+func (t *target) openMounts(outline *image.Process) {
+	context := id.Node(outline.Context)
+	if ns, root, err := t.Mounts(int(t.pid), context); err == nil {
+		t.mounts = &mounts{context, ns, root}
+	}
+}
+
+func (t *target) closeMounts() {
+	if m := t.mounts; m != nil && m.ns >= 0 {
+		_, _ = unix.Close(m.ns), unix.Close(m.root)
+	}
+	t.mounts = nil
+}
+
 // Mounts implements image.Move.
 func (t *target) Mounts(pid int, context id.Node) (ns, root int, err error) {
+	if m := t.mounts; m != nil && m.context == context {
+		if m.ns >= 0 { // the caller closes them
+			t.mounts = nil
+		}
+		return m.ns, m.root, nil
+	}
 	c := t.engine.c
 	if context == c.Node {
 		context = 0
 	}
-	if has, _ := ctxnode.Of(pid); has == context || c.Context == nil {
+	if contextOf(pid) == context || c.Context == nil {
 		return -1, -1, nil
 	}
 	return c.Context(t.engine.ctx, context)
+}
+
+// contextOf is ctxnode.Of, but avoids reading the mount table of a process that has this node's /dev.
+func contextOf(pid int) id.Node {
+	var ours, its unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, "/dev", unix.AT_STATX_DONT_SYNC, 0, &ours) == nil &&
+		unix.Statx(unix.AT_FDCWD, fmt.Sprintf("/proc/%d/root/dev", pid), unix.AT_STATX_DONT_SYNC, 0, &its) == nil &&
+		ours.Dev_major == its.Dev_major && ours.Dev_minor == its.Dev_minor {
+		return 0
+	}
+	n, _ := ctxnode.Of(pid)
+	return n
 }

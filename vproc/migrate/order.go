@@ -235,6 +235,7 @@ func (eng *Engine) carryOut(g group, err error) []byte {
 		m.pageService, results = eng.pages, append(results, &m.result)
 		eng.awaitPending(int32(m.PID))
 		m.awaitPull(eng.ctx, m.PID)
+		m.postcopyLikely = m.expectsPostcopy()
 	}
 	switch g.sort(); {
 	case err != nil:

@@ -5,14 +5,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/errno"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -27,8 +25,10 @@ type precopy struct {
 
 // sendAhead sends memory while the process runs. Its errors are errno.Stale, which allows a retry without pre-copy.
 func (m *source) sendAhead() error {
-	_, _ = m.stream.Write(m.pre.opening) // the next operation reports any error
-	w, err := image.WriteHead(m.stream, m.pre.Process)
+	if err := m.open(m.pre.opening, m.pre.Process); err != nil {
+		return errno.New(errno.Stale, "", 0, "%w", err)
+	}
+	w, err := m.writeHead(m.pre.Process)
 	if _, err = m.expect(frameNeedInodes, err); err == nil {
 		began := time.Now()
 		if _, err = m.expect(frameStaged, m.pre.Write(w)); err == nil {
@@ -43,8 +43,7 @@ func (m *source) sendAhead() error {
 
 // checkUnchanged fails if the request or the children have changed since the target created the process.
 func (c precopy) checkUnchanged(p *image.Process, opening []byte) error {
-	if !bytes.Equal(opening, c.opening) ||
-		!slices.EqualFunc(p.Children, c.Children, func(a, b *image.Child) bool { return proto.Equal(a, b) }) {
+	if !bytes.Equal(opening, c.opening) || !sameChildren(p, c.Process) {
 		return errno.New(errno.Stale, "", 0, "its children or terminal changed during pre-copy; try again")
 	}
 	return nil
@@ -58,6 +57,7 @@ func (t *target) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, e
 		return nil, err
 	}
 	_, err = t.stream.Write(protocol.Frame(frameStaged))
+	poll.KeepPolling()
 	in, failed := image.ReadHead(t.stream)
 	if err = cmp.Or(err, failed); err != nil {
 		return nil, fmt.Errorf("receive the image after pre-copy: %w", err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -19,7 +21,6 @@ import (
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/steer"
-	"ssi/vproc/surrogate"
 )
 
 // storeName is the name under which PID 1 keeps each storedMigration.
@@ -198,7 +199,11 @@ func (m *source) park(eng *Engine) error {
 		m.record = nil
 		return nil
 	}
-	filtered := func(t *inject.Thread) bool { return surrogate.HasOwnFilter(t.TID) }
+	filtered := func(t *inject.Thread) bool {
+		status, _ := t.Status() // the dump reports the error
+		n, _ := strconv.Atoi(string(proc.Field(status, "Seccomp_filters")))
+		return n > m.Filters
+	}
 	return m.p.Park(slices.ContainsFunc(m.p.Threads, filtered))
 }
 

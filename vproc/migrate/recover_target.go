@@ -22,9 +22,10 @@ import (
 // record also holds the image, the Held files and, while the surrogate is being replaced, the standard streams.
 type storedTarget struct {
 	Query         CommitQuery
-	Set           []byte   // see image.Process
-	Members       []int32  // see image.Process
-	Notifications [][]byte // see image.Process
+	Set           []byte         // see image.Process
+	Members       []int32        // see image.Process
+	Notifications [][]byte       // see image.Process
+	Account       *image.Account // nil on the home node, where the restore books it
 
 	Request *protocol.Request // nil unless this is the home node
 	Lacks   []uint32          // see image.Move
@@ -75,6 +76,9 @@ func (t *target) storeCopy(r *image.Restorer, p *inject.Process) error {
 	}
 	if t.atHome {
 		t.storeCommons() // a failure harms only later members, and only after a crash
+	}
+	if r.BooksLater {
+		t.stored.Target.Account = r.Account()
 	}
 	if t.stored.Parked = p.State(); !t.updateRecord() {
 		p.Bind()
@@ -152,13 +156,18 @@ func (t *target) complete(m *interrupted) error {
 	t.engine.pages.Resume(t.query.Session.Token)
 	err := t.engine.withParked(m, func(p *inject.Process, parked bool) {
 		if unsealed {
-			if failed = image.Reseal(p, in.Process, storedSource{t}); failed != nil {
+			var host *image.Host
+			if host, failed = t.engine.host(); failed == nil {
+				failed = host.Reseal(p, in.Process, storedSource{t})
+			}
+			if failed != nil {
 				p.Kill()
 				return
 			}
 			t.noteSealed(p)
 		}
 		if parked {
+			m.Target.Account.Book(p.PID)
 			t.engine.resumeIPC(p, m.Target.Notifications)
 		}
 		_ = t.run(p) // fails only if the process was killed
@@ -187,7 +196,7 @@ func (t *target) restoreAgain(in *image.Reader, streams []*os.File) error {
 	defer cleanup()
 	// Prepare requires the thread IDs to be free, so it must follow the execve(2) that ends the earlier attempt.
 	return t.replaceSurrogate(in.Process, streams, func() (*image.Restorer, error) {
-		return image.Prepare(t.engine.ctx, int(t.pid), in, storedSource{t})
+		return t.engine.prepare(int(t.pid), in, storedSource{t})
 	})
 }
 

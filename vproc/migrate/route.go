@@ -14,7 +14,6 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
-	"ssi/vproc/inject"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/socket"
@@ -45,14 +44,15 @@ type homeRoute struct {
 	*source
 	engine *Engine
 	caller protocol.CallerInfo
-	serve  ServeSurrogate // set from the commit until it is called
+	serve  ServeSurrogate  // set from the commit until it is called
+	ready  <-chan struct{} // its result
 }
 
 func (m *homeRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 	if err := m.dump(set, nil); err != nil {
 		return nil, err
 	}
-	return m.request(m.p, m.snapshot.Process)
+	return m.request(m.snapshot.Process)
 }
 
 // commit turns the process into its surrogate. From then on, only the copy can run.
@@ -79,15 +79,20 @@ func (m *homeRoute) end(left bool) {
 	if left && m.serve != nil { // after a crash of rexecd, the caller's connection resumes the copy
 		m.startCaller(func(bool) {})
 	}
+	if m.ready != nil {
+		<-m.ready
+	}
 }
 
 func (m *homeRoute) startCaller(held func(bool)) {
-	m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending), held)
-	m.serve = nil
+	m.ready = m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending), held)
+	if m.serve = nil; !m.Fork { // the parent of rfork need not wait
+		<-m.ready
+	}
 }
 
 // request returns the command that the process will be on the target, and fills in m.caller.
-func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Request, error) {
+func (m *homeRoute) request(s *image.Process) (*protocol.Request, error) {
 	own, _ := proc.RelativesOf(int32(m.PID))
 	m.caller = protocol.CallerInfo{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"),
 		Migrated: true,
@@ -107,7 +112,7 @@ func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Requ
 			m.caller.Streams[f.Stream-1] = true
 		}
 		if f.Kind == image.KindTerminal {
-			if err := addTerminal(req, p, f); err != nil {
+			if err := addTerminal(req, int(m.PID), f); err != nil {
 				return nil, err
 			}
 		}
@@ -131,16 +136,20 @@ func userOf(c *image.Credentials) sys.Credentials {
 }
 
 // addTerminal requests a terminal with the modes and size of f, which the process has open.
-func addTerminal(r *protocol.Request, p *inject.Process, f *image.File) error {
+func addTerminal(r *protocol.Request, pid int, f *image.File) error {
 	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
-	own, _ := proc.RelativesOf(int32(p.PID))
+	own, _ := proc.RelativesOf(int32(pid))
 	if uint64(own.Terminal) != f.Values[0] {
 		return fmt.Errorf("descriptor %d: cannot migrate a terminal other than the controlling terminal", first)
 	}
 	if r.TTY == nil {
-		fd, err := p.File(first)
+		pidfd, err := unix.PidfdOpen(pid, 0)
 		if err != nil {
 			return err
+		}
+		fd, err := unix.PidfdGetfd(pidfd, first, 0)
+		if _ = unix.Close(pidfd); err != nil {
+			return fmt.Errorf("descriptor %d: %w", first, err)
 		}
 		defer func() { _ = unix.Close(fd) }()
 		modes, err1 := unix.IoctlGetTermios(fd, unix.TCGETS)

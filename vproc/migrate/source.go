@@ -19,6 +19,7 @@ import (
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/steer"
 )
@@ -28,6 +29,7 @@ type source struct {
 	order
 	memory
 	interrupted func()     // for inject.Seize
+	running     func()     // if set, is called after the commit, when the copy runs
 	daemon      *orderConn // in rexecd, the connection on which the order arrived
 	files       *steer.Departure
 	stream      protocol.TimeoutConn
@@ -35,6 +37,10 @@ type source struct {
 	p           *inject.Process // set while the process is frozen here
 	record      *keeper.Record  // set while it is parked
 	route       route
+	guessed     bool   // see openEarly
+	guess       *guess // nil unless it was sent
+	prefix      []byte // precedes the next head of an image
+	survey      *image.Survey
 	snapshot    *image.Snapshot
 	lateSignals [][]byte // see Snapshot.Later
 	replies     protocol.FrameReader
@@ -68,15 +74,15 @@ func (m *source) seize(eng *Engine) (err error) {
 
 // send has the target restore a frozen copy. In a dry run, the target only checks that it could.
 func (m *source) send(eng *Engine, req *protocol.Request) error {
-	s, home := m.snapshot, m.PID.Home()
-	opening, err := req.Append(wire.Append(nil, streamHeader{Home: home, Inode: m.Inode, Exact: req.Exact}))
+	s := m.snapshot
+	opening, err := m.opening(req, 0)
 	if err != nil {
 		return err
 	}
 	if m.pre.Precopy != nil {
 		err = m.pre.checkUnchanged(s.Process, opening)
-	} else if err = m.chooseMemory(eng, s, opening, home == m.To); err == nil {
-		_, _ = m.stream.Write(opening) // the next operation reports any error
+	} else if err = m.chooseMemory(eng, s, opening, m.goesHome()); err == nil {
+		err = m.open(opening, s.Process)
 	}
 	if err == nil {
 		err = m.postpone(s)
@@ -100,7 +106,7 @@ func (m *source) send(eng *Engine, req *protocol.Request) error {
 // sendHead sends the head of the image, and returns the inodes that the target lacks.
 func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
 	for again := false; ; again = true {
-		w, err := image.WriteHead(m.stream, s.Process)
+		w, err := m.writeHead(s.Process)
 		k, data, err := m.next(err)
 		inodes := make([]uint32, len(data)/4)
 		switch wire.Decode(data, inodes); {
@@ -113,6 +119,12 @@ func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
 			return nil, nil, err
 		}
 	}
+}
+
+func (m *source) writeHead(p *image.Process) (*image.Writer, error) {
+	prefix := m.prefix
+	m.prefix = nil
+	return image.WriteHead(m.stream, p, prefix...)
 }
 
 // write sends a frame without data.
@@ -136,6 +148,7 @@ func (m *source) next(sent error) (protocol.Kind, []byte, error) {
 	if sent != nil {
 		defer time.AfterFunc(protocol.GraceTimeout, func() { _ = m.stream.Close() }).Stop()
 	}
+	poll.KeepPolling()
 	k, data, err := m.replies.Next()
 	if f, bad := protocol.DecodeFailure(data); k == protocol.KindError && bad == nil {
 		return 0, nil, f.Err

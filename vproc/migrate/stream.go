@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"ssi/internal/id"
+	"ssi/vproc/postcopy"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -12,6 +13,10 @@ const (
 	// mark the target's replies; KindError can replace any of them. After [frameReady] there is also a KindInfo for
 	// each signal that arrived since the dump. With pre-copy, a provisional image comes first, answered by
 	// [frameNeedInodes] and [frameStaged].
+	//
+	// A direct stream may begin with streamHeader and protocol.Request with flagEarly, an outline and [frameCreated].
+	// If the target has created the task, frameKeep and the head of the image follow, or frameRestart. Otherwise, and
+	// after frameRestart, the stream starts over.
 	BulkMigration = "rexec.moves"
 	// BulkCommitQuery carries a CommitQuery, for a migration stream that broke after frameReady.
 	BulkCommitQuery = "rexec.doubts"
@@ -21,6 +26,9 @@ const (
 const (
 	frameNeedInodes   = protocol.KindCredit // the numbers of inodes, 4 bytes each
 	frameMissingFiles = protocol.KindWanted // replaces frameNeedInodes: serve these inodes and resend the head
+	frameCreated      = protocol.KindClosed // 1 if the early task exists, else 0
+	frameKeep         = protocol.KindSignal
+	frameRestart      = protocol.KindExit
 	frameStaged       = protocol.KindAwake
 	frameReady        = protocol.KindPlaced
 	frameCommit       = protocol.KindContinue
@@ -32,5 +40,15 @@ const (
 type streamHeader struct {
 	Home  id.Node // the node with the surrogate
 	Inode uint64  // inode of the process's pidfd on the source
-	Exact bool    // see protocol.Request.Exact
+	Flags uint8
 }
+
+// Bits of streamHeader.Flags. Older versions take any of them for flagExact.
+const (
+	flagExact    = 1 << iota // see protocol.Request.Exact
+	flagEarly                // see early.go
+	flagPostcopy             // with flagEarly: the source expects to use post-copy
+)
+
+// dumpTimeout is how long the target waits while the source freezes and dumps the process; see awaitPull.
+const dumpTimeout = postcopy.Patience + protocol.IdleTimeout

@@ -131,14 +131,21 @@ func (co *Coordinator) fork(ctx context.Context, m *source) error {
 func (eng *Engine) fork(m *source) (err error) {
 	ctx := eng.ctx
 	m.began = time.Now()
+	var surveying sync.WaitGroup
+	var surveyErr error
+	if pid := m.PID; m.To != eng.c.Node { // the child will have the same mounts
+		surveying.Go(func() { surveyErr = m.readAhead(eng, pid) })
+	}
+	defer func() { surveying.Wait(); m.endAhead() }()
 	parent, err := image.Seize(ctx, int(m.PID), m.interrupted)
 	if err != nil {
 		return err
 	}
 	call := m.Call
+	release := sync.OnceValue(parent.Release)
 	defer func() {
 		call.refuse(parent, err)
-		err = errors.Join(err, parent.Release())
+		err = errors.Join(err, release())
 	}()
 	thread := parent.Thread(call.Thread)
 	if thread == nil {
@@ -159,9 +166,15 @@ func (eng *Engine) fork(m *source) (err error) {
 		m.files, err = eng.steering.Depart(child.PID)
 	}
 	if err == nil {
-		m.p, m.Guest = child, false
+		m.p, m.Guest, m.running = child, false, func() { _ = release() } // which is called again for its error
 		defer func() { m.snapshot.Close() }()
-		if err = (group{m}).migrateFrozen(eng); err != nil {
+		group{m}.openEarly(eng)
+		if surveying.Wait(); surveyErr != nil {
+			err = surveyErr
+		} else {
+			err = group{m}.migrateFrozen(eng)
+		}
+		if err != nil {
 			m.files.End(false)
 			m.record.Drop()
 		}

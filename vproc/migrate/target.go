@@ -40,6 +40,12 @@ type target struct {
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
 
+	postcopyLikely bool        // see flagPostcopy
+	releaseKit     func()      // see postcopy.Service.PreparePull; may be nil
+	created        bool        // frameCreated has reported an early task
+	mounts         *mounts     // see openMounts
+	guarded        func() bool // postcopy.Guarded for the task, once
+
 	request protocol.Request
 	lacks   []uint32       // see Lacks
 	record  *keeper.Record // nil if the process cannot survive a crash yet
@@ -56,72 +62,115 @@ var (
 // serveTarget serves a BulkMigration stream, and then the migrated process.
 func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	var header streamHeader
-	var req *protocol.Request
-	_ = conn.SetReadDeadline(time.Now().Add(postcopy.Patience + protocol.IdleTimeout)) // see awaitPull
-	err := binary.Read(conn, binary.BigEndian, &header)
-	if err == nil {
+	for again, first := true, true; again; first = false {
+		header, req, outline, err := readOpening(conn)
+		if err != nil || outline != nil && (!first || header.Home == eng.c.Node) {
+			protocol.Refuse(conn, protocol.Failf(errno.Invalid, eng.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
+			return
+		}
+		t := &target{Arrival: eng.steering.Arrive(req.Spec.UID), engine: eng, pid: req.Spec.Place.PID,
+			atHome: header.Home == eng.c.Node, request: *req,
+			stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
+		t.query.Session.Inode, t.postcopyLikely = header.Inode, header.Flags&flagPostcopy != 0
+		t.guarded = sync.OnceValue(func() bool { return postcopy.Guarded(int(t.pid)) })
+		if again = t.serve(header.Home, req, outline); again && !t.created {
+			_, _ = t.stream.Write(protocol.Frame(frameCreated, 0)) // the next read reports any error
+		}
+	}
+}
+
+// readOpening reads the start of a stream. outline is nil unless that is early.
+func readOpening(conn net.Conn) (header streamHeader, req *protocol.Request, outline *image.Process, err error) {
+	_ = conn.SetReadDeadline(time.Now().Add(dumpTimeout))
+	if err = binary.Read(conn, binary.BigEndian, &header); err == nil {
 		req, _, err = protocol.ReadOpening(protocol.TimeoutConn{Conn: conn})
 	}
 	if err != nil || req == nil || req.Spec.Place.PID == 0 {
-		protocol.Refuse(conn, protocol.Failf(errno.Invalid, eng.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
-		return
+		return header, nil, nil, cmp.Or(err, resume.ErrFrame)
 	}
-	t := &target{Arrival: eng.steering.Arrive(req.Spec.UID), engine: eng, pid: req.Spec.Place.PID,
-		atHome: header.Home == eng.c.Node,
-		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
-	t.query.Session.Inode, req.Exact = header.Inode, header.Exact
-	t.request = *req
+	if req.Exact = header.Flags&flagExact != 0; header.Flags&flagEarly != 0 {
+		outline, err = image.ReadOutline(protocol.TimeoutConn{Conn: conn})
+	}
+	return header, req, outline, err
+}
+
+// serve restores and serves the process. It reports whether an early attempt has ended, and the stream starts over.
+func (t *target) serve(home id.Node, req *protocol.Request, outline *image.Process) (again bool) {
+	eng := t.engine
 	eng.awaitPending(t.pid)
+	// Local relatives may signal a task that already has the PID, so it is borrowed only for a frozen process.
+	if outline != nil && (eng.c.Host.IsIntermediate(t.pid) || eng.c.Host.IsPlaceholder(t.pid)) {
+		return true
+	}
 	done := eng.addPending(t.pid, func() {
 		if t.ready.Load() { // during pre-copy the answer would be that it was aborted
 			t.sendQuery()
 		}
 	})
 	defer done()
-	restore := t.restoreGuest
-	if t.atHome {
-		restore = t.restoreHome
-	}
 	var f *protocol.Failure
-	if t.cmd, f = eng.c.Host.Admit(header.Home, req); f != nil {
-		protocol.Refuse(conn, f)
+	if t.cmd, f = eng.c.Host.Admit(home, req); f != nil && outline == nil {
+		protocol.Refuse(t.stream.Conn, f)
 	}
 	if t.cmd == nil {
-		return
+		return outline != nil
 	}
 	defer t.cmd.Close()
 	defer t.listening.Wait()
-	in, err := image.ReadHead(t.stream)
-	if err == nil {
-		t.awaitEarlierGroup(in.Process.Set)
-		leave := t.join(in.Process.Set)
-		err = restore(in)
-		leave()
-	}
-	if err != nil {
+	if err := t.restore(outline); err != nil {
 		t.cmd.Discard()
 		t.End(false)
 		t.record.Drop()
-		done()
+		if done(); outline != nil && (!t.created || errors.Is(err, errRestart)) {
+			return true
+		}
 		kind := errno.Other
 		if errors.Is(err, standin.ErrEnded) {
 			kind = errno.Stale // the source takes a new snapshot
 		}
-		protocol.Refuse(conn, protocol.Failf(kind, eng.c.Node, "%w", err))
-		return
+		protocol.Refuse(t.stream.Conn, protocol.Failf(kind, eng.c.Node, "%w", err))
+		return false
 	}
 	done()
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
 	t.cmd.Serve(t.listening.Wait)
+	return false
 }
 
-// prepare calls image.Prepare. If files are missing here, it asks the source to serve them and tries again.
+// restore returns when the process runs, or never will.
+func (t *target) restore(outline *image.Process) error {
+	if outline != nil {
+		defer t.endEarly()
+		t.awaitEarlierGroup(nil)
+		return t.restoreGuest(outline, nil)
+	}
+	in, err := image.ReadHead(t.stream)
+	if err != nil {
+		return err
+	}
+	t.awaitEarlierGroup(in.Process.Set)
+	defer t.join(in.Process.Set)()
+	if t.atHome {
+		return t.restoreHome(in)
+	}
+	return t.restoreGuest(in.Process, in)
+}
+
+// prepare calls image.Host.Prepare.
+func (eng *Engine) prepare(pid int, in *image.Reader, move image.Move) (*image.Restorer, error) {
+	host, err := eng.host()
+	if err != nil {
+		return nil, err
+	}
+	return host.Prepare(eng.ctx, pid, in, move)
+}
+
+// prepare calls Engine.prepare. If files are missing here, it asks the source to serve them and tries again.
 func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	if err := t.cmd.ForwardChildSignals(in.Process); err != nil {
 		return nil, err
 	}
-	r, err := image.Prepare(t.engine.ctx, pid, in, t)
+	r, err := t.engine.prepare(pid, in, t)
 	missing, is := errors.AsType[*image.Missing](err)
 	if !is {
 		return r, err
@@ -131,12 +180,13 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	if in, err = image.ReadHead(t.stream); err != nil {
 		return nil, missing
 	}
-	return image.Prepare(t.engine.ctx, pid, in, t)
+	return t.engine.prepare(pid, in, t)
 }
 
 // Lacks implements image.Move.
 func (t *target) Lacks(inodes []uint32) error {
 	t.lacks = inodes
+	defer poll.KeepPolling() // for the rest of the image
 	_, err := t.stream.Write(protocol.Frame(frameNeedInodes, wire.Append(nil, inodes)...))
 	return err
 }

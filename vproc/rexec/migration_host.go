@@ -42,10 +42,10 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 	}
 	_ = p.Detach() // fails only if the process was killed
 	j.departed = true
-	return func(pending [][]byte, held func(bool)) {
+	return func(pending [][]byte, held func(bool)) <-chan struct{} {
 		caller := h.callers.begin(j, pending, nil)
 		held(<-caller.held)
-		<-caller.ready
+		return caller.ready
 	}, nil
 }
 
