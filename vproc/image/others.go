@@ -153,9 +153,11 @@ func (o *others) withLink(link string, inode uint64) (found []holder) {
 
 // sharer is a process that has the same open file description, or 0.
 func (o *others) sharer(f *openFile) int {
+	// When the descriptors were listed, the number of this daemon's own duplicate may have been another file's.
+	shares := func(h holder) bool { return f.same(h) && (h.fd != f.own || h.pid != os.Getpid()) }
 	if o.listed == nil {
 		for _, h := range o.files[f.link] {
-			if f.same(h) {
+			if shares(h) {
 				return h.pid
 			}
 		}
@@ -164,7 +166,7 @@ func (o *others) sharer(f *openFile) int {
 	listed := o.listed[f.inode]
 	own := slices.IndexFunc(listed, func(d inspect.Descriptor) bool { return !f.Passed && holderOf(d) == f.holder })
 	for _, d := range listed {
-		if h := holderOf(d); (own < 0 || d.File == listed[own].File) && !o.but(h.pid) && f.same(h) {
+		if h := holderOf(d); (own < 0 || d.File == listed[own].File) && !o.but(h.pid) && shares(h) {
 			return h.pid
 		}
 	}
