@@ -74,7 +74,7 @@ func (r *Restorer) reopenSteered() error {
 			return errors.New("the image belongs to a migration and cannot be restored as a checkpoint")
 		}
 		fd, err := r.keep(r.move.Reopen(f.Data))
-		if err == nil && f.Kind != kindServed {
+		if err == nil && f.Kind != kindServed && !r.isOriginal(fd) {
 			err = unix.Fchown(fd, int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
 		}
 		if err != nil {
@@ -83,6 +83,17 @@ func (r *Restorer) reopenSteered() error {
 		r.steered[f] = fd
 	}
 	return nil
+}
+
+// Returner is a Move that can give a process back a file that it has left on this node.
+type Returner interface {
+	// IsOriginal reports whether a result of Reopen is such a file, which keeps its owner.
+	IsOriginal(fd int) bool
+}
+
+func (r *Restorer) isOriginal(fd int) bool {
+	returner, is := r.move.(Returner)
+	return is && returner.IsOriginal(fd)
 }
 
 func steeredOf(r *Restorer, f *File) (int, error) {
