@@ -15,6 +15,8 @@ type Message struct {
 	Data  []byte
 	Files []int  // descriptors that come with its first byte
 	From  string // the name of its sender, as in package unix
+
+	Sender *unix.Ucred // nil unless the socket has SO_PASSCRED
 }
 
 // maxFiles is how many descriptors come with one: SCM_MAX_FD.
@@ -47,7 +49,7 @@ func Peek(fd int) (all []Message, err error) {
 			if plain, err := lastAt(fd, at, room[:size]); err != nil {
 				return append(all, m), err
 			} else if plain > 0 {
-				all, m.Data = append(all, Message{Data: m.Data[:plain]}), m.Data[plain:]
+				all, m.Data = append(all, Message{Data: m.Data[:plain], Sender: m.Sender}), m.Data[plain:]
 			}
 		}
 		all, at = append(all, m), at+size
@@ -71,10 +73,21 @@ func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 		return m, 0, err
 	}
 	m.Data, m.From = room[:min(size, len(room))], NameOf(from)
+	m.Sender = senderOf(oob[:n])
 	if m.Files, err = sys.Rights(oob[:n]); flags&unix.MSG_CTRUNC != 0 {
 		err = unix.EMFILE
 	}
 	return m, size, err
+}
+
+func senderOf(oob []byte) *unix.Ucred {
+	all, _ := unix.ParseSocketControlMessage(oob) // the kernel has written it
+	for i := range all {
+		if sender, err := unix.ParseUnixCredentials(&all[i]); err == nil {
+			return sender
+		}
+	}
+	return nil
 }
 
 // NextPiece returns how many bytes a read of a stream may take so that descriptors, if it gets any, were sent with its
