@@ -76,8 +76,16 @@ type life struct {
 	slots  []slotHeader // idle; see Once
 }
 
-// follow takes a new plan.
-func (h *Host) follow(p endpoint.Plan) {
+// NewPeerHost returns a Host with which another daemon calls its own kind on other nodes, through its endpoint. It has
+// no Calls and no API. The caller passes each plan to Follow.
+func NewPeerHost(self id.Node, e *endpoint.Endpoint, keep *keeper.Client, log *slog.Logger) *Host {
+	return &Host{Self: self, Log: log, Keep: keep, Transport: e.Transport, endpoint: e, changed: make(chan struct{}),
+		joining: true, lives: map[id.Node]*life{self: newLife(0)},
+		runsOn: func(context.Context, id.Node) (bool, error) { return true, nil }}
+}
+
+// Follow takes a new plan, and applies it to the endpoint.
+func (h *Host) Follow(p endpoint.Plan) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	anew := h.plan.Life != 0 && h.plan.Life != p.Life // for the others this node was dead

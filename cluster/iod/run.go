@@ -98,7 +98,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	parts := assemble(h)
 	var wg group
 	_, known := h.Members()
-	wg.run("plans", func() { fail(h.endpoint.Follow(ctx, h.follow)) })
+	wg.run("plans", func() { fail(h.endpoint.Follow(ctx, h.Follow)) })
 	select {
 	case <-known:
 		err = h.serve(ctx, fail, &wg, parts)
