@@ -1,8 +1,8 @@
 package relay
 
 import (
+	"errors"
 	"fmt"
-	"net"
 	"path/filepath"
 	"slices"
 	"time"
@@ -50,17 +50,26 @@ func ListenAsSurrogate(who sys.Identity, fd, backlog int) error {
 	return Listen(who, fd, backlog)
 }
 
+// errand reports whether rexecd has done an errand. It waits in the kernel, which is quicker than Go's poller.
 func errand(e usock.Errand, fds ...int) (done bool) {
-	conn, err := net.DialTimeout("unix", filepath.Join(keeper.RunDir, keeper.RexecSocket), errandTime)
+	conn, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return false
 	}
-	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(errandTime))
-	_, _ = conn.Write([]byte{usock.ForErrand, 0, 0}) // the read tells
-	_, _, _ = conn.(*net.UnixConn).WriteMsgUnix(wire.Append(nil, e), unix.UnixRights(fds...), nil)
-	_ = conn.(*net.UnixConn).CloseWrite()
+	defer func() { _ = unix.Close(conn) }()
+	if unix.Connect(conn, &unix.SockaddrUnix{Name: filepath.Join(keeper.RunDir, keeper.RexecSocket)}) != nil {
+		return false
+	}
+	_ = unix.Send(conn, []byte{usock.ForErrand, 0, 0}, unix.MSG_NOSIGNAL) // the read tells
+	_ = unix.Sendmsg(conn, wire.Append(nil, e), unix.UnixRights(fds...), nil, unix.MSG_NOSIGNAL)
+	_ = unix.Shutdown(conn, unix.SHUT_WR)
 	answer := make([]byte, 2) // an earlier version has more to say
-	n, _ := conn.Read(answer)
-	return n == 1
+	for deadline := time.Now().Add(errandTime); time.Now().Before(deadline); {
+		_, _ = unix.Poll([]unix.PollFd{{Fd: int32(conn), Events: unix.POLLIN}},
+			int(max(time.Until(deadline).Milliseconds(), 1)))
+		if n, err := unix.Read(conn, answer); !errors.Is(err, unix.EAGAIN) {
+			return n == 1
+		}
+	}
+	return false
 }

@@ -49,16 +49,13 @@ func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
 	if err != nil || !wire.Decode(text[:n], &e) || len(fds) == 0 || int(e.Size) > len(e.Address) {
 		return
 	}
+	done := func() { _, _ = conn.Write([]byte{0}) } // without this answer, iod makes the call itself
 	switch p := sc.lookup(e.PID); {
 	case p == nil:
-		return
 	case e.Backlog != 0:
-		err = p.Listen(fds[0], int(e.Backlog))
+		_ = p.Listen(fds[0], int(e.Backlog), done)
 	default:
-		err = p.Connect(fds, e.Address[:e.Size])
-	}
-	if err == nil {
-		_, _ = conn.Write([]byte{0})
+		_ = p.Connect(fds, e.Address[:e.Size], done)
 	}
 }
 
