@@ -46,7 +46,7 @@ upgrade monitor                                      # replaces ssi on a node; w
 web                                                  # the web view
 ipc/coherence                                        # which node may use a page
 ipc/names                                            # which node has a name
-ipc/relay/journal                                    # the state of a link that outlives iod
+ipc/relay/journal                                    # the state of a link that outlives its daemon
 ipc/relay                                            # joins sockets and pipes of two nodes
 ipc/bound ipc/fifo                                   # unix sockets with a path; fifos
 ipc/sysv                                             # keys, semaphores and message queues of System V

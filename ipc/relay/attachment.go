@@ -140,14 +140,13 @@ func (r *Relay) reattach(set []*os.File) error {
 // needs reports whether a stored attachment agrees with the journals.
 func (l *Link) needs(a *attachment) bool {
 	logged, _ := l.journal.Logged()
-	linked := l.relay.links[a.Number] != nil
 	switch a.Role {
 	case relaypb.Attachment_PEEKED:
 		return a.Offset == logged
 	case relaypb.Attachment_OFFERED:
-		return a.Offset < logged && !linked
+		return a.Offset < logged && l.relay.links[a.Number] == nil
 	case relaypb.Attachment_FETCHING:
-		return a.Offset == l.delivered.Load() && linked
+		return a.Offset == l.delivered.Load() && l.relay.links[l.relay.acceptedNumber(a.Number)] != nil
 	case relaypb.Attachment_FETCHED:
 		return a.Offset == l.delivered.Load()
 	case relaypb.Attachment_SENDER:

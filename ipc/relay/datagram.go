@@ -103,7 +103,7 @@ func (l *Link) lose(err error) error {
 	if !errors.As(err, &refusal{}) {
 		return err
 	}
-	l.relay.host.Log.Warn("a datagram between nodes is lost", "op", "relay", "name", l.call.Name, "peer", l.node,
+	l.relay.host.Log.Warn("a datagram between nodes is lost", "op", "relay", "name", l.call.Name, "peer", l.node(),
 		"err", err, "todo", "run both programs on one node")
 	return nil
 }
@@ -308,7 +308,7 @@ func (s *senders) of(name string) (*file, error) {
 	if err != nil {
 		return nil, err
 	}
-	if unix.Bind(end.FD, &unix.SockaddrUnix{Name: fmt.Sprintf("@ssi/%d/%s", s.link.node, name)}) != nil {
+	if unix.Bind(end.FD, &unix.SockaddrUnix{Name: fmt.Sprintf("@ssi/%d/%s", s.link.node(), name)}) != nil {
 		_ = unix.Bind(end.FD, &unix.SockaddrUnix{}) // it is too long or taken: the kernel makes one up
 	}
 	_ = unix.SetsockoptInt(end.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket

@@ -77,7 +77,7 @@ func (l *Link) ask(ctx context.Context) (*relaypb.Answer, error) {
 		return nil, err
 	}
 	for range retry.Until(ctx, firstAttempt, lastAttempt) {
-		s, err := l.relay.host.Open(ctx, l.node, streamName, header)
+		s, err := l.relay.host.Open(ctx, l.node(), streamName, header)
 		if err != nil {
 			return nil, err
 		}
@@ -103,7 +103,7 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 	} else if l.setup = r.claim(from.Node, l.number); l.setup == nil {
 		return // the node asks again
 	}
-	if made, err := r.hold(from.Node, request.Link); err == nil { // its answer was lost; both directions will resume
+	if made, err := r.hold(from.Node, request.Link, 0); err == nil { // its answer was lost; both directions resume
 		made.users.Done()
 		l.setup.Close()
 		_, _ = s.Write(appendMessage(nil, frameAnswer, made.answer(nil))) // on failure the node asks again
@@ -124,9 +124,12 @@ func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ic
 			defer l.Close()
 		}
 	}
-	l.setup.Close()
+	if err != nil { // before the answer, because the node may dial the same number again
+		l.setup.Close()
+	}
 	_, _ = s.Write(appendMessage(nil, frameAnswer, l.answer(err))) // on failure the next read fails too
 	if err == nil {
+		l.setup.Close()
 		l.out.CompareAndSwap(nil, &output{Stream: s})
 		go l.run() // see Relay.run
 		<-ctx.Done()

@@ -11,22 +11,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// nearTime is how long, in milliseconds, a reader waits in the kernel.
+// nearTime is how long, in milliseconds, a reader or writer waits in the kernel.
 const nearTime = 1
 
 // file is a descriptor that goroutines wait for, one to read and one to write.
 //
-// Go's poller wakes two threads for each event, which takes longer than all else that a message needs. So a reader
-// waits in the kernel first, one of the role at a time. The poller gets only an epoll(7), in which the descriptor is
+// Go's poller wakes two threads for each event, which takes longer than all else that a message needs. So one goroutine
+// of the daemon at a time waits in the kernel first. The poller gets only an epoll(7), in which the descriptor is
 // while somebody waits; so a socket that a program has, too, needs no O_NONBLOCK.
 type file struct {
 	fd     int
 	near   *atomic.Bool // somebody waits in the kernel
-	polled bool         // the reader was woken by the poller
+	polled [2]bool      // the reader, or the writer, was woken by the poller
 	used   sync.RWMutex // is read-locked while fd is
 
 	mu     sync.Mutex
 	closed atomic.Bool
+	halted atomic.Bool // see interrupt
 	sets   [2]*os.File // of the reader and of the writer, once they have had to wait
 }
 
@@ -49,7 +50,9 @@ func (f *file) use(do func(fd int)) (open bool) {
 
 // attempt is use for a function that fails with EAGAIN if it has to wait. After close the error is os.ErrClosed.
 func (f *file) attempt(try func(fd int) error) (again bool, err error) {
-	if !f.use(func(fd int) { err = try(fd) }) {
+	if f.halted.Load() {
+		return false, errHalted
+	} else if !f.use(func(fd int) { err = try(fd) }) {
 		return false, os.ErrClosed
 	}
 	return errors.Is(err, unix.EAGAIN), err
@@ -57,21 +60,26 @@ func (f *file) attempt(try func(fd int) error) (again bool, err error) {
 
 // read attempts until it does not have to wait for something to read.
 func (f *file) read(try func(fd int) error) error {
+	return f.transfer(0, unix.POLLIN, try)
+}
+
+// transfer attempts until it does not have to wait for an event. who is 0 for the reader and 1 for the writer.
+func (f *file) transfer(who int, event int16, try func(fd int) error) error {
 	again, err := f.attempt(try)
 	if again && f.near.CompareAndSwap(false, true) {
-		if f.polled { // this thread was the poller's, which needs another one
-			f.polled = false
+		if f.polled[who] { // this thread was the poller's, which needs another one
+			f.polled[who] = false
 			runtime.Gosched()
 		}
-		n := 0
-		f.use(func(fd int) { n, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, nearTime) })
-		if f.near.Store(false); n > 0 {
+		ready := []unix.PollFd{{Fd: int32(f.fd), Events: event}}
+		f.use(func(int) { _, _ = unix.Poll(ready, nearTime) })
+		if f.near.Store(false); ready[0].Revents != 0 {
 			again, err = f.attempt(try)
 		}
 	}
 	if again {
-		f.polled = true
-		return f.await(0, unix.EPOLLIN, try)
+		f.polled[who] = true
+		return f.await(who, uint32(event), try)
 	}
 	return err
 }
@@ -80,12 +88,7 @@ func (f *file) read(try func(fd int) error) error {
 func (f *file) watch(try func(fd int) error) error { return f.await(0, 0, try) }
 
 // write is read for the writer.
-func (f *file) write(try func(fd int) error) error {
-	if again, err := f.attempt(try); !again {
-		return err
-	}
-	return f.await(1, unix.EPOLLOUT, try)
-}
+func (f *file) write(try func(fd int) error) error { return f.transfer(1, unix.POLLOUT, try) }
 
 // await attempts after each event.
 func (f *file) await(who int, events uint32, try func(fd int) error) error {
@@ -109,16 +112,20 @@ func (f *file) await(who int, events uint32, try func(fd int) error) error {
 			f.use(func(fd int) { _ = unix.EpollCtl(int(set), unix.EPOLL_CTL_DEL, fd, nil) })
 		}
 		return !again
-	}) != nil {
-		return os.ErrClosed
+	}) == nil {
+		return err
+	} else if f.halted.Load() {
+		return errHalted
 	}
-	return err
+	return os.ErrClosed
 }
 
 func (f *file) set(who int) (*os.File, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.closed.Load() {
+	if f.halted.Load() {
+		return nil, errHalted
+	} else if f.closed.Load() {
 		return nil, os.ErrClosed
 	} else if f.sets[who] != nil {
 		return f.sets[who], nil
@@ -129,6 +136,22 @@ func (f *file) set(who int) (*os.File, error) {
 	}
 	f.sets[who] = os.NewFile(uintptr(fd), "epoll")
 	return f.sets[who], nil
+}
+
+// interrupt makes reads, writes and watches fail with errHalted, and leaves the descriptor open.
+func (f *file) interrupt() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.halted.Store(true)
+	_, _ = f.sets[0].Close(), f.sets[1].Close()
+}
+
+// release returns the descriptor of an interrupted file that is no longer used, or -1 if it is closed.
+func (f *file) release() int {
+	if f.closed.Swap(true) {
+		return -1
+	}
+	return f.fd
 }
 
 // close wakes all who wait, and returns when the descriptor is closed.

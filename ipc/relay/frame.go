@@ -26,6 +26,8 @@ const (
 	maxDatagram = 5 << 20
 	// chunk is how much of a stream or a pipe is read at once, and smallSize what takes no buffer of the pool.
 	chunk, smallSize = 256 << 10, 4 << 10
+	// bulkSize is a read that shows that a program writes faster than its link sends.
+	bulkSize = 32 << 10
 )
 
 // buffer has room for a frame.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -78,6 +79,8 @@ const pathFormat = "/proc/self/fd/%d"
 
 // as has a deputy make a call.
 func as(who sys.Identity, call sys.Call) (int, error) {
+	runtime.LockOSThread() // else this thread might become a tracer, which waits for all of its children
+	defer runtime.UnlockOSThread()
 	calls := []sys.Call{call}
 	if err := sys.Deputize(who, calls); err != nil {
 		return 0, err
@@ -107,12 +110,14 @@ type voice struct {
 	oob  []byte // its credentials
 	far  bool   // no process has its PID here
 	said bool
+
+	direct bool // it uses no deputy, whose PID a process that is migrating to this node may need
 }
 
 func (v *voice) become(who *relaypb.Identity) {
 	if now := identityFromWire(who); v.oob == nil || now.PID != v.who.PID || now.UID != v.who.UID ||
 		now.GID != v.who.GID {
-		*v = voice{who: now}
+		*v = voice{who: now, direct: v.direct}
 		v.claim(now.PID)
 	}
 }
@@ -138,7 +143,7 @@ func (v *voice) send(j *journal.Journal, fd int, data []byte, files []int, to st
 
 func (v *voice) try(j *journal.Journal, fd int, data []byte, files []int, to string) (n int, err error) {
 	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
-	if v.far && !v.said && len(files) == 0 && v.who.PID != 0 {
+	if v.far && !v.said && !v.direct && len(files) == 0 && v.who.PID != 0 {
 		address := addressOf(to)
 		call := sys.Call{Nr: unix.SYS_SENDTO, Mem: []sys.Memory{{Arg: 1, Data: data}},
 			Args: [6]uint64{uint64(fd), 0, uint64(len(data)), flags, 0, uint64(len(address))}}

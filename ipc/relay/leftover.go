@@ -47,6 +47,9 @@ func (p *pipe) close() {
 		}
 		p.link.unstore(p.left.FD)
 		p.file.close()
+		if p.link.relay.migrates {
+			_, p.mark = unix.Close(p.mark), -1
+		}
 	})
 }
 

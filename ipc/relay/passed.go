@@ -51,9 +51,9 @@ func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 			files = append(files, describeUnusable())
 			continue
 		}
-		var st unix.Stat_t
 		f, err := l.passedState(i, fd)
-		if err = cmp.Or(err, unix.Fstat(fd, &st)); err != nil {
+		st, failed := cachedStat(fd)
+		if err = cmp.Or(err, failed); err != nil {
 			return nil, err
 		}
 		f.Mode, f.Inode, f.Device = st.Mode, st.Ino, st.Dev
@@ -154,7 +154,7 @@ func (r *Relay) takeOffer(_ context.Context, c Call) (End, error) {
 func (r *Relay) removeOffer(n id.Node, number uint64) (o offer, there bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if o, there = r.offers[number]; !there || o.link.node != n {
+	if o, there = r.offers[number]; !there || o.link.node() != n {
 		return o, false
 	}
 	delete(r.offers, number)
@@ -266,7 +266,7 @@ func (l *Link) fetch(f *relaypb.File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	passed, err := l.relay.Dial(l.ctx, l.node, l.passedCall(f.Offer, int(f.Type)))
+	passed, err := l.relay.Dial(l.ctx, l.node(), l.passedCall(f.Offer, int(f.Type)))
 	if err != nil {
 		usock.CloseAll(ends[:])
 		return -1, err

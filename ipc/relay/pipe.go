@@ -22,6 +22,7 @@ type pipe struct {
 	link  *Link
 	reads bool
 	more  func(fd int) bool
+	mark  int // see Loan
 
 	pending [][]byte    // see End
 	owing   atomic.Bool // pending, or a write that found no reader, is undelivered
@@ -36,7 +37,7 @@ func newPipe(l *Link, e End) side {
 		e.More = func(int) bool { return false }
 	}
 	_ = unix.SetNonblock(e.FD, true)
-	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: readOnly(e.FD), more: e.More,
+	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: readOnly(e.FD), more: e.More, mark: -1,
 		keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
 	if e.Pending != nil {
 		p.setPending(e.Pending.Data)
@@ -59,7 +60,11 @@ func (p *pipe) produce() error {
 		})
 	}
 	if p.link.resumable {
-		data, err := p.link.journal.Unlogged()
+		var data []byte
+		var err error
+		if !p.use(func(fd int) { data, err = p.link.journal.Unlogged(fd) }) {
+			data, err = p.link.journal.Unlogged(-1)
+		}
 		if len(data) > 0 {
 			err = p.link.sendData(data, nil)
 		}
@@ -125,10 +130,17 @@ func (p *pipe) log() error {
 	if err := p.link.awaitRoom(); err != nil {
 		return err
 	}
-	defer p.link.flush()
+	size := 0
+	defer func() {
+		if size >= bulkSize {
+			p.link.flushLater()
+		} else {
+			p.link.flush()
+		}
+	}()
 	return p.read(func(fd int) error {
-		for size, waiting := 0, min(sys.Unread(fd), chunk); size == 0 || size < waiting; {
-			data, err := p.link.journal.ReadPipe(fd)
+		for waiting := min(sys.Unread(fd), chunk); size == 0 || size < waiting; {
+			data, err := p.link.journal.ReadPipe(fd, headerSize)
 			if len(data) == 0 && size > 0 {
 				break
 			} else if len(data) == 0 {

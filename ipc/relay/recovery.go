@@ -16,8 +16,8 @@ import (
 	"ssi/ipc/relay/relaypb"
 )
 
-// storedLinks is the name of the journals in PID 1's descriptor store.
-const storedLinks = "relayed links"
+// The names of the journals in PID 1's descriptor store: those of Relay and of Migrations.
+const storedLinks, storedMigratedLinks = "relayed links", "migrated links"
 
 // Restorer provides the functions of an End for a link that an earlier daemon had with node c.From. It must call
 // restore once.
@@ -31,12 +31,12 @@ func (r *Relay) HandleRestore(kind string, restorer Restorer) { r.restorers[kind
 // serve nor close them.
 func (r *Relay) storesLinks() bool { return r.shelf != nil && !r.host.Keep.OlderInit() }
 
-// store creates the journal of a link and puts it in the descriptor store.
-func (l *Link) store(e End) error {
+// newJournal creates the journal of a link.
+func (l *Link) newJournal(e End) (*journal.Journal, error) {
 	description, err := proto.Marshal(&relaypb.Description{Request: l.request(), Answer: l.answer(nil),
-		Node: uint32(l.node), Dialed: l.dialed, Shared: e.Shared})
+		Node: uint32(l.node()), Dialed: l.dialed, Shared: e.Shared})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	size := maxDatagram
 	if l.call.Type == 0 || l.call.Type == unix.SOCK_STREAM {
@@ -44,15 +44,28 @@ func (l *Link) store(e End) error {
 	}
 	j, err := journal.Create(description, size)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	j.Advance(func(in *journal.Inbound) { in.Sender = unix.Ucred{Uid: nobody, Gid: nobody} })
-	var pending Leftover
-	if e.Pending != nil {
-		pending = *e.Pending
+	if l.relay.migrates {
+		j.SetPeer(l.node(), l.far.Load().moves)
 	}
 	if l.call.Type == 0 {
-		err = errors.Join(j.AddStage(readOnly(e.FD)), j.SetPending(pending.Data))
+		if err := j.AddStage(readOnly(e.FD), l.call.Packets); err != nil {
+			j.Close()
+			return nil, err
+		}
+	}
+	return j, nil
+}
+
+// store creates the journal of a link and puts it in the descriptor store.
+func (l *Link) store(e End) error {
+	j, err := l.newJournal(e)
+	var pending Leftover
+	if err == nil && e.Pending != nil {
+		pending = *e.Pending
+		err = j.SetPending(pending.Data)
 	}
 	if err == nil {
 		err = j.Store(l.relay.shelf, journal.Files{End: e.FD, Kept: -1}, pending.journal)
@@ -80,18 +93,21 @@ func (l *Link) warnUnstored(err error) {
 	if l.unstored.Swap(true) {
 		return
 	}
-	l.relay.host.Log.Warn("a descriptor would not survive a crash of iod", "op", "relay", "name", l.call.Name,
+	l.relay.host.Log.Warn("a descriptor would not survive a crash of this daemon", "op", "relay", "name", l.call.Name,
 		"err", err)
 }
 
 // Recover takes over the links of the previous daemon. It must be called before the daemon serves.
-func (r *Relay) Recover() (err error) {
+func (r *Relay) Recover() error { return errors.Join(r.recoverLinks(storedLinks), r.recoverRecords()) }
+
+// recoverLinks takes over the links that are stored under a name.
+func (r *Relay) recoverLinks(name string) (err error) {
 	if r.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}
 	var leftovers, links []func()
 	var attachments [][]*os.File
-	err = r.host.Keep.EachSet(storedLinks, func(set []*os.File) {
+	err = r.host.Keep.EachSet(name, func(set []*os.File) {
 		if len(set) == attachmentSize {
 			attachments = append(attachments, set)
 			return
@@ -113,7 +129,7 @@ func (r *Relay) Recover() (err error) {
 	for _, set := range attachments {
 		err = errors.Join(err, r.reattach(set))
 	}
-	return errors.Join(err, r.host.Keep.PutShelf(storedLinks, r.shelf), r.recoverRecords())
+	return errors.Join(err, r.host.Keep.PutShelf(name, r.shelf))
 }
 
 // stored is a link that was found in the descriptor store.
@@ -144,11 +160,25 @@ func (r *Relay) load(set []*os.File) (s stored, err error) {
 }
 
 func (s stored) restore() {
-	if restorer := s.link.relay.restorers[s.link.call.Kind]; restorer != nil {
+	switch restorer := s.link.relay.restorers[s.link.call.Kind]; {
+	case s.link.relay.migrates:
+		s.halt()
+	case restorer != nil:
 		restorer(s.link.call, s.link.dialed, s.join)
-	} else {
+	default:
 		s.join(End{})
 	}
+}
+
+// halt adds a stored link as a halted one.
+func (s stored) halt() {
+	l, r := s.link, s.link.relay
+	l.far.Store(newRemote(l.journal.Peer()))
+	l.inode, l.shared = identify(s.files.End), s.shared
+	l.setHalted(s.files)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.add(l)
 }
 
 // join is Link.Join for a stored link.
@@ -180,12 +210,12 @@ func (s stored) join(e End) {
 	}
 }
 
-// rerun is run for a link of the previous daemon.
+// rerun is run for a link of the previous daemon, or one that was halted.
 func (l *Link) rerun() {
 	const patience = 5 * time.Second
 	slow := time.AfterFunc(patience, func() {
-		l.relay.host.Log.Warn("a connection between nodes waits for the previous iod to exit", "op", "relay",
-			"name", l.call.Name, "peer", l.node, "todo", "check for a hung file server or device")
+		l.relay.host.Log.Warn("a connection between nodes waits for the previous daemon to exit", "op", "relay",
+			"name", l.call.Name, "peer", l.node(), "todo", "check for a hung file server or device")
 	})
 	err := l.journal.Recover(l.ctx)
 	slow.Stop()
@@ -193,7 +223,9 @@ func (l *Link) rerun() {
 		err = s.recover()
 	}
 	if err != nil {
-		l.fail(refusal{fmt.Errorf("recover from a crash of iod: %w", err)})
+		l.fail(refusal{fmt.Errorf("recover from a crash: %w", err)})
+		l.stop()
+		return
 	}
 	l.run()
 }

@@ -25,7 +25,7 @@ import (
 const (
 	streamResume, methodSync = "ssi.ipc.Relay/Resume", "ssi.ipc.Relay/Sync"
 	// ackBytes is how much is delivered between acknowledgements, and trimBytes how much memory an idle link keeps.
-	ackBytes, trimBytes = journal.Window / 4, 16 << 10
+	ackBytes, trimBytes = journal.Window / 2, 16 << 10
 	// tendTime is how often a link frees memory, and checks on a peer that does not take its data.
 	tendTime = 2 * time.Second
 	// The pauses between attempts to reach the other node.
@@ -54,7 +54,7 @@ func (l *Link) insist(ctx context.Context, request func(context.Context) error) 
 		return err
 	}
 	for range retry.Until(ctx, firstAttempt, lastAttempt) {
-		if err := request(iod.ThroughOutages(ctx)); err == nil || gone(err) || !l.resumable {
+		if err := l.try(iod.ThroughOutages(ctx), request); err == nil || gone(err) || !l.resumable {
 			return err
 		}
 	}
@@ -64,11 +64,12 @@ func (l *Link) insist(ctx context.Context, request func(context.Context) error) 
 // reconnect replaces the stream on which the link receives.
 func (l *Link) reconnect(ctx context.Context) error {
 	header, _ := proto.Marshal(l.position()) // it has no text
-	s, err := l.relay.host.Open(ctx, l.node, streamResume, header)
+	s, err := l.relay.host.Open(ctx, l.node(), streamResume, header)
 	if err != nil {
 		return err
 	}
 	l.receiveOn(s)
+	defer context.AfterFunc(ctx, func() { ics.Abort(s) })()
 	var answer relaypb.Answer
 	if err := l.frames.message(frameAnswer, &answer); err != nil {
 		return fmt.Errorf("resume the link: %w", err)
@@ -101,23 +102,30 @@ func (l *Link) hold() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.ctx.Err() != nil || !l.resumable:
+	case l.ctx.Err() != nil && !errors.Is(context.Cause(l.ctx), errHalted) || !l.resumable:
 		return errUnknownLink
-	case l.side == nil:
+	case l.side == nil || l.halted != nil:
 		return errNotJoined
 	}
 	l.users.Add(1)
 	return nil
 }
 
-// hold finds and holds a link with node n.
-func (r *Relay) hold(n id.Node, number uint64) (*Link, error) {
+// hold finds and holds a link with node n. See Position for moves.
+func (r *Relay) hold(n id.Node, number uint64, moves uint32) (*Link, error) {
 	r.linkOffer(n, number)
 	r.mu.Lock()
 	l, dialing := r.links[number], r.setups[number] != nil
 	r.mu.Unlock()
 	switch {
-	case l != nil && l.node == n:
+	case l != nil && l.fixed():
+		err := l.hold()
+		if err == nil && !l.follow(n, moves) {
+			l.users.Done()
+			err = errUnknownLink
+		}
+		return l, err
+	case l != nil && l.node() == n:
 		return l, l.hold()
 	case dialing:
 		return nil, errNotJoined
@@ -131,7 +139,10 @@ func (r *Relay) resume(ctx context.Context, from ics.Remote, header []byte, s ic
 	if proto.Unmarshal(header, &at) != nil {
 		return
 	}
-	l, err := r.hold(from.Node, at.Link)
+	l, err := r.hold(from.Node, at.Link, at.Moves)
+	for errors.Is(err, errNotJoined) && l.awaitStart(ctx) {
+		l, err = r.hold(from.Node, at.Link, at.Moves)
+	}
 	if gone(err) {
 		_, _ = s.Write(appendMessage(nil, frameAnswer, &relaypb.Answer{Errno: uint32(unix.ECONNRESET)}))
 	}
@@ -147,6 +158,7 @@ func (r *Relay) resume(ctx context.Context, from ics.Remote, header []byte, s ic
 	if old := l.out.Swap(&output{s, at.Offset}); old != nil {
 		ics.Abort(old.Stream)
 	}
+	wake(l.contact)
 	l.acknowledged(at.Offset)
 	l.flush()
 	<-ctx.Done()
@@ -156,6 +168,7 @@ func (r *Relay) resume(ctx context.Context, from ics.Remote, header []byte, s ic
 func (l *Link) flush() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+	l.flushDue.Store(false)
 	out := l.out.Load()
 	for out != nil {
 		b, ok := l.journal.From(out.sent)
@@ -171,6 +184,13 @@ func (l *Link) flush() {
 	if out != nil && l.out.CompareAndSwap(out, nil) {
 		ics.Abort(out.Stream)
 		wake(l.syncs)
+	}
+}
+
+// flushLater is flush for a program that writes in bulk. The link reads on meanwhile, and so sends larger pieces.
+func (l *Link) flushLater() {
+	if l.flushDue.CompareAndSwap(false, true) {
+		l.users.Go(l.flush)
 	}
 }
 
@@ -190,7 +210,7 @@ func (l *Link) awaitRoom() error {
 }
 
 func (l *Link) position() *relaypb.Position {
-	return &relaypb.Position{Link: l.number, Offset: l.delivered.Load()}
+	return &relaypb.Position{Link: l.remoteNumber(), Offset: l.delivered.Load(), Moves: l.far.Load().moves}
 }
 
 func (l *Link) acknowledged(offset uint64) {
@@ -218,7 +238,7 @@ func (l *Link) advance(size int, with *relaypb.Control) {
 // sync exchanges acknowledgements with the other node.
 func (l *Link) sync(ctx context.Context) error {
 	var theirs relaypb.Position
-	err := l.relay.host.Call(ctx, l.node, methodSync, l.position(), &theirs)
+	err := l.relay.host.Call(ctx, l.node(), methodSync, l.position(), &theirs)
 	if err == nil {
 		l.acknowledged(theirs.Offset)
 	}
@@ -227,7 +247,7 @@ func (l *Link) sync(ctx context.Context) error {
 
 // sync serves Link.sync.
 func (r *Relay) sync(ctx context.Context, theirs *relaypb.Position) (*relaypb.Position, error) {
-	l, err := r.hold(ics.Caller(ctx).Node, theirs.Link)
+	l, err := r.hold(ics.Caller(ctx).Node, theirs.Link, theirs.Moves)
 	if gone(err) {
 		return nil, err
 	} else if err != nil {
@@ -247,7 +267,7 @@ func (l *Link) CatchUp(ctx context.Context) error {
 	}
 	var theirs relaypb.Position
 	err := l.insist(ctx, func(ctx context.Context) error {
-		return l.relay.host.Call(ctx, l.node, methodSync, l.position(), &theirs)
+		return l.relay.host.Call(ctx, l.node(), methodSync, l.position(), &theirs)
 	})
 	if err != nil && !gone(err) {
 		return err

@@ -26,13 +26,15 @@ func newSocket(l *Link, e End) side {
 	family, _ := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_DOMAIN) // it is a socket
 	s := &socket{file: l.relay.newFile(e.FD), link: l, local: family == unix.AF_UNIX, shared: e.Shared,
 		packets: l.call.Type == unix.SOCK_SEQPACKET, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
+	s.voice.direct = l.relay.migrates
 	if s.voice.become(nil); l.resumable {
 		s.voice.become(senderToWire(l.journal.Inbound().Sender))
 	}
 	if !s.local {
 		_ = unix.SetsockoptInt(e.FD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // the program's socket has waited
-	} else if _ = unix.SetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); !e.Shared {
-		if c, err := unix.GetsockoptUcred(e.FD, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+	} else if _ = unix.SetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); !e.Shared && !l.Movable() {
+		// A datagram socket has no peer credentials, unless it is one of a pair.
+		if c, err := unix.GetsockoptUcred(e.FD, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && c.Uid != ^uint32(0) {
 			s.peer = *c
 		}
 	}
@@ -115,7 +117,8 @@ func (s *socket) deliver(data []byte, with *relaypb.Control) error {
 		}
 		return nil
 	})
-	if errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.ENOTCONN) || errors.Is(err, os.ErrClosed) {
+	if errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.ENOTCONN) || errors.Is(err, unix.ECONNREFUSED) ||
+		errors.Is(err, os.ErrClosed) {
 		return unix.EPIPE
 	}
 	return err

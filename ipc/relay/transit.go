@@ -102,8 +102,14 @@ func (l *Link) unlogged() (m received, ok bool, _ error) {
 
 // passedLink returns a resumable link for a descriptor that is passed over l. It takes e, and does not run yet.
 func (l *Link) passedLink(number uint64, kind int, dialed bool, e End) (*Link, error) {
-	passed := l.relay.newLink(l.node, l.passedCall(number, kind))
+	passed := l.relay.newLink(l.node(), l.passedCall(number, kind))
 	passed.number, passed.resumable, passed.dialed = number, true, dialed
+	if l.relay.migrates { // the receiver's end is movable
+		passed.far.Store(newRemote(l.node(), 1))
+		if passed.inode, passed.shared = identify(e.FD), e.Shared; dialed {
+			passed.number = l.relay.acceptedNumber(number)
+		}
+	}
 	passed.Peer, _ = PeerOf(e.FD) // a pipe has none
 	if err := l.relay.admit(passed); err != nil {
 		e.close()
@@ -114,6 +120,14 @@ func (l *Link) passedLink(number uint64, kind int, dialed bool, e End) (*Link, e
 		return nil, err
 	}
 	return passed, nil
+}
+
+// acceptedNumber returns the number of an offer's link on the receiving node.
+func (r *Relay) acceptedNumber(offer uint64) uint64 {
+	if r.migrates {
+		return offer + 1
+	}
+	return offer
 }
 
 // linkOffer turns the offer with a number into a link, if node n has been sent one.
@@ -134,7 +148,8 @@ func (r *Relay) linkOffer(n id.Node, number uint64) {
 // fetchResumable is fetch for a resumable link.
 func (l *Link) fetchResumable(f *relaypb.File) (int, error) {
 	if i := slices.IndexFunc(l.fetched, func(a *attachment) bool { return a.Number == f.Offer }); i >= 0 {
-		if passed, err := l.relay.hold(l.node, f.Offer); err == nil { // the offer would end with l
+		// The offer would end with l.
+		if passed, err := l.relay.hold(l.node(), l.relay.acceptedNumber(f.Offer), 0); err == nil {
 			passed.users.Done()
 			_, _ = passed.Sync(l.ctx) // it fails only if l has ended
 		}
@@ -143,7 +158,7 @@ func (l *Link) fetchResumable(f *relaypb.File) (int, error) {
 	fd, err := l.acceptOffer(f)
 	if err != nil {
 		_ = l.insist(l.ctx, func(ctx context.Context) error { // it fails only if l ends, and the offer with it
-			return l.relay.host.Call(ctx, l.node, methodDecline, wrapperspb.UInt64(f.Offer), &emptypb.Empty{})
+			return l.relay.host.Call(ctx, l.node(), methodDecline, wrapperspb.UInt64(f.Offer), &emptypb.Empty{})
 		})
 	}
 	return fd, err

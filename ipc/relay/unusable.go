@@ -13,7 +13,7 @@ import (
 // A descriptor that cannot cross nodes is replaced by one on which all I/O fails with EBADF. The message and the
 // connection survive, and the receiver gets an error where it uses the descriptor.
 
-var errCrashed = errors.New("iod crashed while it had the descriptor")
+var errCrashed = errors.New("the daemon crashed while it had the descriptor")
 
 // describeUnusable describes such a replacement. Nodes that do not know isUnusable open /dev/null with O_PATH.
 func describeUnusable() *relaypb.File {
@@ -36,6 +36,6 @@ func openUnusable() (int, error) {
 func (l *Link) logUnusable(cause error) {
 	if !l.replaced.Swap(true) {
 		l.relay.host.Log.Warn("the receiver of a descriptor gets EBADF when it uses it", "op", "relay",
-			"name", l.call.Name, "peer", l.node, "err", cause, "todo", "run both programs on one node")
+			"name", l.call.Name, "peer", l.node(), "err", cause, "todo", "run both programs on one node")
 	}
 }

@@ -3,6 +3,7 @@ package journal
 import (
 	"cmp"
 	"errors"
+	"runtime"
 
 	"golang.org/x/sys/unix"
 
@@ -86,12 +87,14 @@ func (j *Journal) Send(fd int, data, control, to []byte, flags int) (int, error)
 
 // WriteAs has a deputy make a call that writes the next part of the current data.
 func (j *Journal) WriteAs(who sys.Identity, write sys.Call) (int, error) {
+	runtime.LockOSThread() // else this thread might become a tracer, which waits for all of its children
+	defer runtime.UnlockOSThread()
 	w := &j.head.writes
 	sys.StoreKept(w.started[:], sys.NotMade)
 	sys.StoreKept(w.result[:], sys.NotMade)
 	j.update(func(in *Inbound) { in.writing = byDeputy })
-	write.Kept = w.result[:]
-	calls := []sys.Call{{Nr: unix.SYS_GETPID, Kept: w.started[:]}, write}
+	calls := []sys.Call{sys.ContinueOrphan(), write}
+	calls[0].Kept, calls[1].Kept = w.started[:], w.result[:]
 	err := sys.Deputize(who, calls)
 	if err = cmp.Or(j.deputyWrote(), err); err != nil {
 		return 0, err
@@ -129,7 +132,7 @@ func (j *Journal) WritePipe(fd int, data []byte) (n int, err error) {
 	}
 	if j.Inbound().staged == 0 {
 		// splice(2) never appends to a buffer, so 16 short lines would fill the pipe.
-		if len(data) <= sys.PipeBuffer/2 && sys.Unread(fd) > 0 {
+		if len(data) <= sys.PipeBuffer/2 && !j.head.packets && sys.Unread(fd) > 0 {
 			n, err = j.WriteAs(sys.Identity{Self: true}, sys.Call{Nr: unix.SYS_WRITE,
 				Args: [6]uint64{uint64(fd), 0, uint64(len(data))}, Mem: []sys.Memory{{Arg: 1, Data: data}}})
 			if sys.LoadKept(j.head.writes.started[:]) != sys.NotMade { // else the node has no room for a process

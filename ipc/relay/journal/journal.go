@@ -35,6 +35,9 @@ type header struct {
 	reads       readResults
 	writes      writeResults
 	datagrams   datagrams
+	packets     bool  // see AddStage
+	spliceAt    int64 // see fill; it changes only between reads
+	movement    movement
 }
 
 // versions is a value that changes in one store.
@@ -101,16 +104,20 @@ func (j *Journal) mapMemory(bufferSize int) (err error) {
 
 func (j *Journal) fd() int { return int(j.file.Fd()) }
 
-// AddStage prepares a new Journal for ReadPipe or, if source is false, for WritePipe.
-func (j *Journal) AddStage(source bool) (err error) {
+// AddStage prepares a new Journal for ReadPipe or, if source is false, for WritePipe. With packets, each read
+// and write is one packet; see O_DIRECT in pipe(2).
+func (j *Journal) AddStage(source, packets bool) (err error) {
 	var ends [2]int
-	if source {
+	switch {
+	case source:
 		ends, err = sys.Pipe(sys.PipeBuffer)
-	} else {
+	case packets:
+		err = unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK|unix.O_DIRECT)
+	default:
 		err = unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK)
 	}
 	if err == nil {
-		j.stage, j.head.source = ends, source
+		j.stage, j.head.source, j.head.packets = ends, source, packets
 	}
 	return err
 }
@@ -166,13 +173,19 @@ func (j *Journal) lock() error {
 // Recover waits for the last calls of the previous daemon, and records their results.
 func (j *Journal) Recover(ctx context.Context) error {
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-		if err := j.lock(); err == nil {
-			return j.recoverWrite()
-		} else if !errors.Is(err, unix.EAGAIN) {
-			return fmt.Errorf("lock the journal: %w", err)
+		if err := j.TryRecover(); !errors.Is(err, unix.EAGAIN) {
+			return err
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// TryRecover is like Recover, but fails with EAGAIN instead of waiting.
+func (j *Journal) TryRecover() error {
+	if err := j.lock(); err != nil {
+		return fmt.Errorf("lock the journal: %w", err)
+	}
+	return j.recoverWrite()
 }
 
 // Store puts the Journal and duplicates of files on a shelf. If old is not nil, it leaves the shelf in the same step.

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
+	"ssi/internal/usock"
 )
 
 // copierEnv makes the test binary a process that copies between the ends of two inherited journals.
@@ -31,7 +32,7 @@ func create(t *testing.T) *Journal {
 func storedEnd(t *testing.T, kind string, source bool) (set []*os.File, program *os.File) {
 	j, ends, err := create(t), [2]int{}, error(nil)
 	if kind == "pipe" {
-		err = errors.Join(unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK), j.AddStage(source))
+		err = errors.Join(unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK), j.AddStage(source, false))
 	} else {
 		ends, err = unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	}
@@ -76,7 +77,7 @@ func copyForever(t *testing.T, pipe bool) {
 	m, _ := from.Received()
 	var err error
 	if pipe {
-		m.Data, err = from.Unlogged()
+		m.Data, err = from.Unlogged(source)
 		testkit.Must(t, err)
 	}
 	testkit.Must(t, from.Append(false, m.Data))
@@ -86,7 +87,7 @@ func copyForever(t *testing.T, pipe bool) {
 		switch rest, _ := to.Rest(data); {
 		case len(data) == 0:
 			if pipe {
-				m.Data, err = from.ReadPipe(source)
+				m.Data, err = from.ReadPipe(source, 0)
 			} else {
 				m, err = from.Receive(source, func(b []byte) (int, error) { return len(b), nil })
 			}
@@ -159,5 +160,41 @@ func TestTrim(t *testing.T) {
 		if got := string(first) + string(second); got != string(data[:100]) || st.Blocks*512 > 4*align {
 			t.Fatalf("the log has %q in %d blocks", got, st.Blocks)
 		}
+	}
+}
+
+// A daemon can be killed in the middle of a pipe's buffer, which may be an atomic write.
+func TestTornReadIsCompleted(t *testing.T) {
+	j := create(t)
+	ends, err := sys.Pipe(align)
+	testkit.Must(t, errors.Join(err, j.AddStage(true, false)))
+	defer usock.CloseAll(ends[:])
+	sent := make([]byte, align)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(sent)
+	_, err = unix.Write(ends[1], sent)
+	testkit.Must(t, err)
+	_, err = j.fill(ends[0], len(j.buffer)+4, 2*sys.PipeBuffer-4)
+	testkit.Must(t, err)
+	j.Trim()
+	if got, err := j.Unlogged(ends[0]); err != nil || !bytes.Equal(got, sent[:2*sys.PipeBuffer]) {
+		t.Errorf("got %d bytes and error %v; want two whole buffers", len(got), err)
+	}
+}
+
+// The log of an exported journal may have wrapped around, and its current data may be partly written.
+func TestExport(t *testing.T) {
+	old, next := create(t), create(t)
+	testkit.Must(t, old.Append(false, make([]byte, len(old.log)-3)))
+	old.Acknowledge(uint64(len(old.log) - 3))
+	testkit.Must(t, old.Append(true, []byte("wrapped")))
+	old.Advance(func(in *Inbound) { in.Offset = 77 })
+	old.wrote(2)
+	testkit.Must(t, next.Import(old.Export()))
+	first, _ := next.From(uint64(len(old.log) - 3))
+	second, _ := next.From(uint64(len(old.log)))
+	rest, begun := next.Rest([]byte("data"))
+	if got := string(first) + string(second); got != "wrapped" || !next.Finished() || next.Inbound().Offset != 77 ||
+		string(rest) != "ta" || !begun {
+		t.Errorf("the log has %q; %q remains of the data at %d", got, rest, next.Inbound().Offset)
 	}
 }

@@ -46,7 +46,7 @@ func (j *Journal) setReading(reading bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if reading {
-		j.head.reads.spliced, j.head.reads.message.Len = align, -1
+		j.head.reads.spliced, j.head.reads.message.Len = align+j.head.spliceAt, -1
 	}
 	j.head.out.update(func(o *outbound) { o.reading = reading })
 }
@@ -96,30 +96,54 @@ func socketName(address []byte) string {
 	return strings.TrimRight(path, "\x00")
 }
 
-// ReadPipe is like sys.Sluice.Read. The data must be appended to the log before the next read.
-func (j *Journal) ReadPipe(fd int) ([]byte, error) {
-	n, err := sys.Sluice(j.stage).ReadWith(j.fill, fd, j.buffer)
-	return j.buffer[:n], err
+// ReadPipe is like sys.Sluice.Read. Before the next read, the data must be appended to the log, after a header of the
+// given size. A large read goes straight to that place.
+func (j *Journal) ReadPipe(fd, header int) ([]byte, error) {
+	n, err := sys.Sluice(j.stage).ReadWith(func(pipe int, b []byte) (int, error) {
+		at := int(j.outbound().end%uint64(len(j.log))) + header
+		switch {
+		case pipe == j.stage[0]:
+		case j.head.packets: // a direct splice would join packets
+			if n, err := splice(pipe, j.stage[1], nil, sys.PipeBuffer); n == 0 {
+				return 0, err
+			}
+			pipe = j.stage[0]
+		case len(b) > sys.PipeBuffer && at+len(b) <= len(j.log):
+			return j.fill(pipe, len(j.buffer)+at, len(b))
+		}
+		return j.fill(pipe, 0, len(b))
+	}, fd, j.buffer)
+	return j.spliced()[:n], err
 }
 
-// fill reads into b, which starts the buffer. SIGKILL interrupts that only between pages, so no atomic write is split.
-func (j *Journal) fill(pipe int, b []byte) (int, error) {
+// fill reads from a pipe to an offset from the start of the buffer. SIGKILL interrupts that only at a page boundary of
+// the file, which splits no atomic write if the offset is 0.
+func (j *Journal) fill(pipe, at, size int) (int, error) {
+	j.head.spliceAt = int64(at)
 	j.setReading(true)
-	n, err := splice(pipe, j.fd(), &j.head.reads.spliced, len(b))
+	n, err := splice(pipe, j.fd(), &j.head.reads.spliced, size)
 	if n == 0 {
 		j.setReading(false)
 	}
 	return n, err
 }
 
+// spliced returns the memory to which fill has read last.
+func (j *Journal) spliced() []byte { return j.mem[align+j.head.spliceAt:] }
+
 // Unlogged returns the data that the previous daemon took from its pipe but did not append. It counts as a read.
-func (j *Journal) Unlogged() ([]byte, error) {
-	if n := j.head.reads.spliced - align; j.outbound().reading && n > 0 {
-		return j.buffer[:n], nil
-	} else if sys.Unread(j.stage[0]) == 0 {
+func (j *Journal) Unlogged(fd int) ([]byte, error) {
+	size := func() int { return int(j.head.reads.spliced - align - j.head.spliceAt) }
+	if j.outbound().reading && size() > 0 {
+		if torn := size() % sys.PipeBuffer; torn > 0 && j.head.spliceAt > 0 { // such a read takes only full buffers
+			_, _ = splice(fd, j.fd(), &j.head.reads.spliced, sys.PipeBuffer-torn) // another reader may have the rest
+		}
+		return j.spliced()[:size()], nil
+	}
+	if j.setReading(false); sys.Unread(j.stage[0]) == 0 {
 		return nil, nil
 	}
-	n, err := j.fill(j.stage[0], j.buffer)
+	n, err := j.fill(j.stage[0], 0, len(j.buffer))
 	return j.buffer[:n], err
 }
 
@@ -132,7 +156,9 @@ func (j *Journal) Append(last bool, pieces ...[]byte) error {
 		if end+uint64(len(b))-j.head.acked.Load() > size {
 			return errors.New("the journal is full")
 		}
-		copy(j.log, b[copy(j.log[end%size:], b):])
+		if len(b) > 0 && &b[0] != &j.log[end%size] { // see ReadPipe
+			copy(j.log, b[copy(j.log[end%size:], b):])
+		}
 		end += uint64(len(b))
 	}
 	j.head.out.update(func(o *outbound) { *o = outbound{end: end, finished: last} })
@@ -170,14 +196,15 @@ func (j *Journal) Acknowledge(offset uint64) {
 	}
 }
 
-// Trim frees the memory that holds no data.
+// Trim frees the memory that holds no data, unless a read is in progress.
 func (j *Journal) Trim() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	out := j.head.out.get()
-	if !out.reading {
-		j.free(align, len(j.buffer))
+	if out.reading {
+		return
 	}
+	j.free(align, len(j.buffer))
 	logAt, start := align+len(j.buffer), int(out.end%uint64(len(j.log)))
 	unused := len(j.log) - int(out.end-j.head.acked.Load())
 	first := min(unused, len(j.log)-start)

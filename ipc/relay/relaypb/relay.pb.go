@@ -75,7 +75,7 @@ func (x Attachment_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Attachment_Role.Descriptor instead.
 func (Attachment_Role) EnumDescriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{7, 0}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{10, 0}
 }
 
 // Request is the header of a stream.
@@ -238,6 +238,7 @@ type Position struct {
 	Link          uint64                 `protobuf:"varint,1,opt,name=link,proto3" json:"link,omitempty"`
 	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	Logged        uint64                 `protobuf:"varint,3,opt,name=logged,proto3" json:"logged,omitempty"` // in a reply, the end of the node's own log
+	Moves         uint32                 `protobuf:"varint,4,opt,name=moves,proto3" json:"moves,omitempty"`   // of a movable end that sends this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +294,277 @@ func (x *Position) GetLogged() uint64 {
 	return 0
 }
 
+func (x *Position) GetMoves() uint32 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
+// Handover is the state of the movable end of a link, on its way to another node.
+type Handover struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Link  uint64                 `protobuf:"fixed64,1,opt,name=link,proto3" json:"link,omitempty"`  // the number of the fixed end
+	Owner uint32                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"` // its node
+	Moves uint32                 `protobuf:"varint,3,opt,name=moves,proto3" json:"moves,omitempty"` // including this one
+	// See journal.State.
+	Acked         uint64    `protobuf:"varint,4,opt,name=acked,proto3" json:"acked,omitempty"`
+	Log           []byte    `protobuf:"bytes,5,opt,name=log,proto3" json:"log,omitempty"`
+	Finished      bool      `protobuf:"varint,6,opt,name=finished,proto3" json:"finished,omitempty"`
+	Delivered     uint64    `protobuf:"varint,7,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	Done          int64     `protobuf:"varint,8,opt,name=done,proto3" json:"done,omitempty"`
+	Begun         bool      `protobuf:"varint,9,opt,name=begun,proto3" json:"begun,omitempty"`
+	Sender        *Identity `protobuf:"bytes,10,opt,name=sender,proto3" json:"sender,omitempty"`
+	Input         []*Piece  `protobuf:"bytes,11,rep,name=input,proto3" json:"input,omitempty"`                        // delivered, but not read by the program
+	Output        []*Piece  `protobuf:"bytes,12,rep,name=output,proto3" json:"output,omitempty"`                      // written by the program, but not logged
+	ReadShut      bool      `protobuf:"varint,13,opt,name=read_shut,json=readShut,proto3" json:"read_shut,omitempty"` // the program's socket receives no more
+	WriteShut     bool      `protobuf:"varint,14,opt,name=write_shut,json=writeShut,proto3" json:"write_shut,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Handover) Reset() {
+	*x = Handover{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Handover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Handover) ProtoMessage() {}
+
+func (x *Handover) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Handover.ProtoReflect.Descriptor instead.
+func (*Handover) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Handover) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *Handover) GetOwner() uint32 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
+func (x *Handover) GetMoves() uint32 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
+func (x *Handover) GetAcked() uint64 {
+	if x != nil {
+		return x.Acked
+	}
+	return 0
+}
+
+func (x *Handover) GetLog() []byte {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+func (x *Handover) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *Handover) GetDelivered() uint64 {
+	if x != nil {
+		return x.Delivered
+	}
+	return 0
+}
+
+func (x *Handover) GetDone() int64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *Handover) GetBegun() bool {
+	if x != nil {
+		return x.Begun
+	}
+	return false
+}
+
+func (x *Handover) GetSender() *Identity {
+	if x != nil {
+		return x.Sender
+	}
+	return nil
+}
+
+func (x *Handover) GetInput() []*Piece {
+	if x != nil {
+		return x.Input
+	}
+	return nil
+}
+
+func (x *Handover) GetOutput() []*Piece {
+	if x != nil {
+		return x.Output
+	}
+	return nil
+}
+
+func (x *Handover) GetReadShut() bool {
+	if x != nil {
+		return x.ReadShut
+	}
+	return false
+}
+
+func (x *Handover) GetWriteShut() bool {
+	if x != nil {
+		return x.WriteShut
+	}
+	return false
+}
+
+// Piece is a message, or a part of a stream or pipe.
+type Piece struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Sender        *Identity              `protobuf:"bytes,2,opt,name=sender,proto3" json:"sender,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Piece) Reset() {
+	*x = Piece{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Piece) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Piece) ProtoMessage() {}
+
+func (x *Piece) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Piece.ProtoReflect.Descriptor instead.
+func (*Piece) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Piece) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Piece) GetSender() *Identity {
+	if x != nil {
+		return x.Sender
+	}
+	return nil
+}
+
+// Move tells the fixed end of a link where the movable end is.
+type Move struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Link          uint64                 `protobuf:"fixed64,1,opt,name=link,proto3" json:"link,omitempty"`
+	Node          uint32                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Moves         uint32                 `protobuf:"varint,3,opt,name=moves,proto3" json:"moves,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Move) Reset() {
+	*x = Move{}
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Move) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Move) ProtoMessage() {}
+
+func (x *Move) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Move.ProtoReflect.Descriptor instead.
+func (*Move) Descriptor() ([]byte, []int) {
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Move) GetLink() uint64 {
+	if x != nil {
+		return x.Link
+	}
+	return 0
+}
+
+func (x *Move) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Move) GetMoves() uint32 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
 // Description is the constant part of a link's journal.
 type Description struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -307,7 +579,7 @@ type Description struct {
 
 func (x *Description) Reset() {
 	*x = Description{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -319,7 +591,7 @@ func (x *Description) String() string {
 func (*Description) ProtoMessage() {}
 
 func (x *Description) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[3]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -332,7 +604,7 @@ func (x *Description) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Description.ProtoReflect.Descriptor instead.
 func (*Description) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{3}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Description) GetRequest() *Request {
@@ -384,7 +656,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -396,7 +668,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[4]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -409,7 +681,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{4}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Identity) GetPid() int32 {
@@ -459,7 +731,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +743,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[5]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +756,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{5}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Control) GetSender() *Identity {
@@ -529,7 +801,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -541,7 +813,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[6]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -554,7 +826,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{6}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *File) GetMode() uint32 {
@@ -642,7 +914,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +926,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[7]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +939,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{7}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Attachment) GetLink() uint64 {
@@ -723,7 +995,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +1007,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[8]
+	mi := &file_ipc_relay_relaypb_relay_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +1020,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{8}
+	return file_ipc_relay_relaypb_relay_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Reply) GetWith() *Control {
@@ -781,11 +1053,36 @@ const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\x04R\x04link\x12'\n" +
 	"\x04peer\x18\x03 \x01(\v2\x13.ssi.relay.IdentityR\x04peer\x12\x1b\n" +
-	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"N\n" +
+	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"d\n" +
 	"\bPosition\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
-	"\x06logged\x18\x03 \x01(\x04R\x06logged\"\xaa\x01\n" +
+	"\x06logged\x18\x03 \x01(\x04R\x06logged\x12\x14\n" +
+	"\x05moves\x18\x04 \x01(\rR\x05moves\"\x91\x03\n" +
+	"\bHandover\x12\x12\n" +
+	"\x04link\x18\x01 \x01(\x06R\x04link\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\rR\x05owner\x12\x14\n" +
+	"\x05moves\x18\x03 \x01(\rR\x05moves\x12\x14\n" +
+	"\x05acked\x18\x04 \x01(\x04R\x05acked\x12\x10\n" +
+	"\x03log\x18\x05 \x01(\fR\x03log\x12\x1a\n" +
+	"\bfinished\x18\x06 \x01(\bR\bfinished\x12\x1c\n" +
+	"\tdelivered\x18\a \x01(\x04R\tdelivered\x12\x12\n" +
+	"\x04done\x18\b \x01(\x03R\x04done\x12\x14\n" +
+	"\x05begun\x18\t \x01(\bR\x05begun\x12+\n" +
+	"\x06sender\x18\n" +
+	" \x01(\v2\x13.ssi.relay.IdentityR\x06sender\x12&\n" +
+	"\x05input\x18\v \x03(\v2\x10.ssi.relay.PieceR\x05input\x12(\n" +
+	"\x06output\x18\f \x03(\v2\x10.ssi.relay.PieceR\x06output\x12\x1b\n" +
+	"\tread_shut\x18\r \x01(\bR\breadShut\x12\x1d\n" +
+	"\n" +
+	"write_shut\x18\x0e \x01(\bR\twriteShut\"H\n" +
+	"\x05Piece\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12+\n" +
+	"\x06sender\x18\x02 \x01(\v2\x13.ssi.relay.IdentityR\x06sender\"D\n" +
+	"\x04Move\x12\x12\n" +
+	"\x04link\x18\x01 \x01(\x06R\x04link\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\rR\x04node\x12\x14\n" +
+	"\x05moves\x18\x03 \x01(\rR\x05moves\"\xaa\x01\n" +
 	"\vDescription\x12,\n" +
 	"\arequest\x18\x01 \x01(\v2\x12.ssi.relay.RequestR\arequest\x12)\n" +
 	"\x06answer\x18\x02 \x01(\v2\x11.ssi.relay.AnswerR\x06answer\x12\x12\n" +
@@ -847,35 +1144,42 @@ func file_ipc_relay_relaypb_relay_proto_rawDescGZIP() []byte {
 }
 
 var file_ipc_relay_relaypb_relay_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_ipc_relay_relaypb_relay_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_ipc_relay_relaypb_relay_proto_goTypes = []any{
 	(Attachment_Role)(0), // 0: ssi.relay.Attachment.Role
 	(*Request)(nil),      // 1: ssi.relay.Request
 	(*Answer)(nil),       // 2: ssi.relay.Answer
 	(*Position)(nil),     // 3: ssi.relay.Position
-	(*Description)(nil),  // 4: ssi.relay.Description
-	(*Identity)(nil),     // 5: ssi.relay.Identity
-	(*Control)(nil),      // 6: ssi.relay.Control
-	(*File)(nil),         // 7: ssi.relay.File
-	(*Attachment)(nil),   // 8: ssi.relay.Attachment
-	(*Reply)(nil),        // 9: ssi.relay.Reply
+	(*Handover)(nil),     // 4: ssi.relay.Handover
+	(*Piece)(nil),        // 5: ssi.relay.Piece
+	(*Move)(nil),         // 6: ssi.relay.Move
+	(*Description)(nil),  // 7: ssi.relay.Description
+	(*Identity)(nil),     // 8: ssi.relay.Identity
+	(*Control)(nil),      // 9: ssi.relay.Control
+	(*File)(nil),         // 10: ssi.relay.File
+	(*Attachment)(nil),   // 11: ssi.relay.Attachment
+	(*Reply)(nil),        // 12: ssi.relay.Reply
 }
 var file_ipc_relay_relaypb_relay_proto_depIdxs = []int32{
-	5,  // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
-	5,  // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
-	1,  // 2: ssi.relay.Description.request:type_name -> ssi.relay.Request
-	2,  // 3: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
-	5,  // 4: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
-	7,  // 5: ssi.relay.Control.files:type_name -> ssi.relay.File
-	5,  // 6: ssi.relay.File.peer:type_name -> ssi.relay.Identity
-	0,  // 7: ssi.relay.Attachment.role:type_name -> ssi.relay.Attachment.Role
-	7,  // 8: ssi.relay.Attachment.opened:type_name -> ssi.relay.File
-	6,  // 9: ssi.relay.Reply.with:type_name -> ssi.relay.Control
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	8,  // 0: ssi.relay.Request.who:type_name -> ssi.relay.Identity
+	8,  // 1: ssi.relay.Answer.peer:type_name -> ssi.relay.Identity
+	8,  // 2: ssi.relay.Handover.sender:type_name -> ssi.relay.Identity
+	5,  // 3: ssi.relay.Handover.input:type_name -> ssi.relay.Piece
+	5,  // 4: ssi.relay.Handover.output:type_name -> ssi.relay.Piece
+	8,  // 5: ssi.relay.Piece.sender:type_name -> ssi.relay.Identity
+	1,  // 6: ssi.relay.Description.request:type_name -> ssi.relay.Request
+	2,  // 7: ssi.relay.Description.answer:type_name -> ssi.relay.Answer
+	8,  // 8: ssi.relay.Control.sender:type_name -> ssi.relay.Identity
+	10, // 9: ssi.relay.Control.files:type_name -> ssi.relay.File
+	8,  // 10: ssi.relay.File.peer:type_name -> ssi.relay.Identity
+	0,  // 11: ssi.relay.Attachment.role:type_name -> ssi.relay.Attachment.Role
+	10, // 12: ssi.relay.Attachment.opened:type_name -> ssi.relay.File
+	9,  // 13: ssi.relay.Reply.with:type_name -> ssi.relay.Control
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_ipc_relay_relaypb_relay_proto_init() }
@@ -889,7 +1193,7 @@ func file_ipc_relay_relaypb_relay_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_relay_relaypb_relay_proto_rawDesc), len(file_ipc_relay_relaypb_relay_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   9,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
