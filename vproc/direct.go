@@ -13,10 +13,12 @@ import (
 
 	"ssi/cluster/endpoint"
 	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/cluster/member"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/vproc/rexec"
 	"ssi/vproc/rexec/protocol"
@@ -72,6 +74,7 @@ func registerDirect(t *ics.Transport, local *api.Server, server *rexec.Server) {
 type directStreams struct {
 	*endpoint.Endpoint
 	self    id.Node
+	host    *iod.Host     // for the links of migrated processes
 	started chan struct{} // closed when there is a plan
 
 	mu      sync.Mutex // a leaf lock
@@ -81,13 +84,14 @@ type directStreams struct {
 }
 
 // newDirectStreams creates the transport, which the caller must close.
-func newDirectStreams(self id.Node, stateDir string, log *slog.Logger) (*directStreams, error) {
+func newDirectStreams(self id.Node, stateDir string, keep *keeper.Client, log *slog.Logger) (*directStreams, error) {
 	e, err := endpoint.New(endpoint.Config{Self: self, StateDir: stateDir, FirstByte: directByte, Log: log,
-		Limits: ics.Limits{StreamsPerPeer: directPerPeer}})
+		Limits: ics.Limits{StreamsPerPeer: directPerPeer, BackoffMax: 200 * time.Millisecond}})
 	if err != nil {
 		return nil, err
 	}
 	return &directStreams{Endpoint: e, self: self, started: make(chan struct{}),
+		host:    iod.NewPeerHost(self, e, keep, log),
 		accepts: map[id.Node]bool{}, refuses: map[id.Node]time.Time{}}, nil
 }
 
@@ -105,7 +109,7 @@ func (s *directStreams) run(ctx context.Context, d *rexec.Daemon) {
 	start := sync.OnceFunc(func() { close(s.started) })
 	for range retry.Until(ctx, 10*time.Millisecond, time.Second) {
 		if s.Follow(ctx, func(p endpoint.Plan) {
-			s.Apply(p)
+			s.host.Follow(p)
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.plan = p
@@ -194,6 +198,16 @@ func awaitAdmission(stream net.Conn) error {
 		return err
 	}
 	return stream.SetReadDeadline(time.Time{})
+}
+
+// checkReach returns errors.ErrUnsupported unless this node and node n accept each other's direct streams.
+func (s *directStreams) checkReach(ctx context.Context, n id.Node) error {
+	if plan, err := s.awaitPlan(ctx); err != nil {
+		return err
+	} else if plan.Serving.OK && plan.State == member.NeverUp { // the node daemon is of an earlier release
+		return errors.ErrUnsupported
+	}
+	return s.checkAccepts(ctx, n)
 }
 
 // checkAccepts returns errors.ErrUnsupported if a node accepts no direct streams.

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/inspect"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/ipc/relay"
 	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/steer"
@@ -30,6 +31,8 @@ type EngineConfig struct {
 	// Dial opens a direct stream to the rexecd of a node, which passes it to Serve with the given type. If it returns
 	// errors.ErrUnsupported or is nil, the stream must go through the node daemons.
 	Dial func(ctx context.Context, n id.Node, connType byte) (net.Conn, error)
+	// Links is steer.Config.Links.
+	Links *relay.Migrations
 	// OutageWithin is postcopy.Config.OutageWithin.
 	OutageWithin func(time.Duration) bool
 	// Context opens the mount namespace and root with a node's /dev; see rexec.DaemonConfig. It may be nil.
@@ -66,7 +69,7 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{},
 		tunnels: map[id.Node]bool{}, host: sync.OnceValues(image.NewHost)}
 	e.pages = newPageService(e)
-	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel,
+	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel, Links: c.Links,
 		Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
 		HostsDir: filepath.Join(c.RunDir, "socket-hosts"), OutageWithin: c.OutageWithin})
 	return e

@@ -115,7 +115,7 @@ func (g group) prepare(eng *Engine) error {
 
 // prepare is step 1 for one process.
 func (m *source) prepare(eng *Engine) (err error) {
-	if m.files, err = eng.steering.Depart(int(m.PID)); err != nil {
+	if m.files, err = eng.steering.Depart(int(m.PID), m.To); err != nil {
 		return err
 	}
 	m.files.Cache = m.Call != nil && m.Call.Perf
@@ -312,6 +312,7 @@ func (t *target) run(p *inject.Process) error {
 		}
 		t.cmd.Publish()
 	}
+	defer t.DelayLinks()()
 	t.End(true)
 	// The transfer of pages comes second, because it would delay the release. The next migration of the process waits
 	// until this one is no longer pending, and so cannot leave a second record.

@@ -163,7 +163,7 @@ func (eng *Engine) fork(m *source) (err error) {
 	}
 	m.PID, m.Call = id.PID(child.PID), &pendingCall{Thread: child.PID}
 	if m.Inode, err = inodeOf(m.PID); err == nil {
-		m.files, err = eng.steering.Depart(child.PID)
+		m.files, err = eng.steering.Depart(child.PID, m.To)
 	}
 	if err == nil {
 		m.p, m.Guest, m.running = child, false, func() { _ = release() } // which is called again for its error

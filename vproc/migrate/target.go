@@ -55,8 +55,9 @@ type target struct {
 
 // Package image looks for these interfaces at run time.
 var (
-	_ image.Puller = (*target)(nil)
-	_ image.Member = (*target)(nil)
+	_ image.Puller   = (*target)(nil)
+	_ image.Member   = (*target)(nil)
+	_ image.Returner = (*target)(nil)
 )
 
 // serveTarget serves a BulkMigration stream, and then the migrated process.

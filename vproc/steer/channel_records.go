@@ -3,6 +3,7 @@ package steer
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 
@@ -105,6 +106,8 @@ func (s *Steering) recoverEnds(keep *keeper.Client, found *recovery) (ends []*re
 		}
 		if relay := found.relays[e.stored.Relay]; relay != nil {
 			e.runs = relay.head().committed.Load()
+		} else if l := found.links[e.stored.Relay]; l != nil {
+			e.runs = l.Committed()
 		}
 		e.departure, e.arrival = found.leaving[e.stored.Relay], found.arriving[e.stored.Relay]
 		ends = append(ends, e)
@@ -131,7 +134,7 @@ func (s *Steering) resumeEnd(e *recoveredEnd) error {
 func (s *Steering) resumeLeft(e *recoveredEnd) error {
 	l := &left{channelEnd: e.channelEnd, channel: e.fds[0], listener: e.fds[1], queue: [2]int(e.fds[2:]),
 		file: e.stored.Named.GetFollows().GetFile()}
-	err := l.mapHandshake(e.journal)
+	err := l.mapHandshake(e.channelEnd)
 	switch {
 	case err == nil && e.departure != nil:
 		e.departure.keep(l)
@@ -148,7 +151,7 @@ func (s *Steering) resumeForwarder(e *recoveredEnd) (err error) {
 		followed: e.stored.Followed, channel: e.fds[0], file: e.fds[1], beside: e.fds[2], watch: e.fds[3],
 		nameless: e.fds[4], client: e.fds[5], unread: queue(e.fds[6:]), answers: queue(e.fds[8:])}
 	f.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	if err = cmp.Or(err, f.mapHandshake(e.journal)); err != nil {
+	if err = cmp.Or(err, f.mapHandshake(e.channelEnd)); err != nil {
 		usock.CloseAll(e.fds[forwarderFiles:])
 	} else if f.Type == unix.SOCK_DGRAM {
 		f.resumeDatagrams(e.fds[forwarderFiles:])
@@ -169,4 +172,17 @@ func (s *Steering) resumeForwarder(e *recoveredEnd) (err error) {
 
 func (e *StoredEnd) credentials() sys.Credentials {
 	return sys.Credentials{UID: e.User, GID: e.Group, Groups: e.Groups}
+}
+
+func mapShared(file int, offset int64, size int) ([]byte, error) {
+	mem, err := unix.Mmap(file, offset, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return nil, fmt.Errorf("map a journal: %w", err)
+	}
+	return mem, nil
+}
+
+func unmap(mem *[]byte) {
+	_ = unix.Munmap(*mem) // fails if it is nil
+	*mem = nil
 }

@@ -35,16 +35,16 @@ func (l *leftSocket) save() error {
 
 // keepSocket takes a real socket and the end of its channel, whose relay is the newest one.
 func (d *Departure) keepSocket(named *Named, socket, channel int, user sys.Credentials) error {
-	e, err := d.s.newEnd(&StoredEnd{Relay: newest(d.relays), Owner: true, Named: named, User: user.UID,
+	e, err := d.s.newEnd(&StoredEnd{Relay: d.newest, Owner: true, Named: named, User: user.UID,
 		Group: user.GID, Groups: user.Groups})
 	l := &leftSocket{channelEnd: e, s: d.s, socket: socket, channel: channel, waiting: map[string]queue{}}
 	d.kept = append(d.kept, l.run)
-	return cmp.Or(err, l.mapHandshake(e.journal), l.save())
+	return cmp.Or(err, l.mapHandshake(e), l.save())
 }
 
 func (s *Steering) resumeSocket(e *recoveredEnd) error {
 	l := &leftSocket{channelEnd: e.channelEnd, s: s, channel: e.fds[0], socket: e.fds[1], waiting: map[string]queue{}}
-	if err := l.mapHandshake(e.journal); err != nil {
+	if err := l.mapHandshake(e.channelEnd); err != nil {
 		e.discard()
 		return err
 	}
@@ -111,7 +111,9 @@ func (l *leftSocket) serve() error {
 
 // pass moves datagrams both ways until the channel ends.
 func (l *leftSocket) pass(room []byte) {
-	defer refuseRights(l.socket)()
+	if !l.passes {
+		defer refuseRights(l.socket)()
+	}
 	for ending := false; !ending || sys.Unread(l.channel) > 0; {
 		files := []unix.PollFd{{Fd: int32(l.channel), Events: unix.POLLRDHUP},
 			{Fd: int32(l.socket), Events: unix.POLLIN}}

@@ -44,7 +44,7 @@ func TestAnswerCannotWait(t *testing.T) {
 		e, err := s.newEnd(&StoredEnd{})
 		testkit.Must(t, err)
 		l := &leftSocket{channelEnd: e, s: s, socket: bound("/own"), channel: channel[0], waiting: map[string]queue{}}
-		testkit.Must(t, l.mapHandshake(e.journal))
+		testkit.Must(t, l.mapHandshake(e))
 		t.Cleanup(func() { l.drop(); unmap(&l.mem) })
 
 		slow, ready, full := stalled("/slow"), bound("/ready"), pair(unix.SOCK_DGRAM)

@@ -1,14 +1,17 @@
 package steer
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
 	"ssi/internal/usock"
+	"ssi/vproc/socket"
 )
 
 // A datagram in transit is always in the queue of a stored socket. It moves in three steps: peek, send, and remove.
@@ -40,23 +43,35 @@ func (q queue) size() int {
 	return n
 }
 
+// peekAll returns copies of the datagrams in a socket. It fails with socket.ErrBusy if one has descriptors.
+func peekAll(fd int) ([]usock.Message, error) {
+	all, err := usock.Peek(fd)
+	for _, m := range all {
+		if usock.CloseAll(m.Files); len(m.Files) > 0 {
+			err = cmp.Or(err, fmt.Errorf("descriptors are being passed through the socket; %w", socket.ErrBusy))
+		}
+	}
+	return all, err
+}
+
 // messages returns copies of the messages.
 func (q queue) messages() (all [][]byte, err error) {
-	queued, err := usock.Peek(q[0])
+	queued, err := peekAll(q[0])
 	for _, m := range queued {
 		all = append(all, m.Data)
 	}
 	return all, err
 }
 
-// peekDatagram returns the first datagram of a socket, in room if it fits. Where refuseRights has no effect, it loses
-// its descriptors.
+// peekDatagram returns the first datagram of a socket, in room if it fits. Its descriptors are left for move.
 func peekDatagram(fd int, room []byte) (m usock.Message, ok bool) {
-	m, size, err := usock.Receive(fd, room, unix.MSG_PEEK)
-	if usock.CloseAll(m.Files); size > len(room) {
+	size, _, _, from, err := unix.Recvmsg(fd, room, nil, unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_TRUNC)
+	if err != nil {
+		return m, false
+	} else if size > len(room) {
 		return peekDatagram(fd, make([]byte, size))
 	}
-	return m, err == nil || errors.Is(err, unix.EMFILE)
+	return usock.Message{Data: room[:size], From: usock.NameOf(from)}, true
 }
 
 // peekMessage returns the first message of a channel or queue, or nil.
@@ -68,12 +83,22 @@ func peekMessage(fd int, room []byte) []byte {
 }
 
 // move sends data through the socket to, and removes the first message of from unless the error is EAGAIN. name is the
-// receiver, or "" for the peer.
+// receiver, or "" for the peer. The descriptors of that message go with data, if the channel can pass them.
 func (h *handshake) move(from, to int, name string, data []byte) error {
+	var rights []byte
+	if h.passes {
+		m, _, _ := usock.Receive(from, make([]byte, 1), unix.MSG_PEEK) // at a limit some are missing, as for a program
+		defer usock.CloseAll(m.Files)
+		if len(m.Files) > 0 {
+			rights = unix.UnixRights(m.Files...)
+		}
+	}
 	h.reset()
 	inode, _ := sys.Inode(from) // it is a socket
 	h.source.Store(inode)
-	send := func() error { return h.sent.Send(to, data, nil, rawAddress(name), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) }
+	send := func() error {
+		return h.sent.Send(to, data, rights, rawAddress(name), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+	}
 	err := send()
 	if errors.Is(err, unix.EMSGSIZE) && sys.OnThread(func() error { // this thread may have the rights of a user
 		return unix.SetsockoptInt(to, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, len(data))

@@ -90,7 +90,9 @@ func (f *forwarder) addProxy(sender string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	refuseRights(fd)
+	if !f.passes {
+		refuseRights(fd)
+	}
 	if alias := "@" + strings.TrimPrefix(sender, "@"); sender != "" &&
 		unix.Bind(fd, &unix.SockaddrUnix{Name: alias}) != nil {
 		_ = unix.Bind(fd, &unix.SockaddrUnix{}) // the kernel chooses one
@@ -194,9 +196,8 @@ func (f *forwarder) describeDatagrams(fd int, named *Named) error {
 	for _, p := range f.proxies {
 		named.Senders, senders[p.alias] = append(named.Senders, []byte(p.sender)), p.sender
 	}
-	unread, err := usock.Peek(fd)
+	unread, err := peekAll(fd)
 	for _, m := range unread {
-		usock.CloseAll(m.Files)
 		named.Unread = append(named.Unread, addressed(cmp.Or(senders[m.From], m.From), m.Data))
 	}
 	queued, err1 := f.unread.messages()

@@ -12,11 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
+	"ssi/ipc/relay"
 	"ssi/vproc/socket"
 )
 
@@ -29,9 +31,15 @@ type Departure struct {
 
 	s          *Steering
 	pid, pidfd int
-	uid        uint32 // is charged for relays and routes
+	uid        uint32  // is charged for relays and routes
+	to         id.Node // 0 for a connection of a listener
 	sockets    []*leaving
-	relays     []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+
+	// The new relays begin if the process leaves. Those of its substitutes go on if it stays.
+	links   []*relay.Link
+	relays  []*tcpRelay
+	newest  uint64 // the number or ID of the last one
+	canLink func() (bool, error)
 
 	forwarders []*forwarder      // which are halted
 	kept       []func(left bool) // each serves a socket that stays, and closes it
@@ -49,8 +57,8 @@ type leaving struct {
 	taken bool
 }
 
-// Depart begins one.
-func (s *Steering) Depart(pid int) (*Departure, error) {
+// Depart begins the Departure of a process for a node.
+func (s *Steering) Depart(pid int, to id.Node) (*Departure, error) {
 	pidfd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil, fmt.Errorf("process %d: %w", pid, err)
@@ -60,7 +68,11 @@ func (s *Steering) Depart(pid int) (*Departure, error) {
 		_ = unix.Close(pidfd)
 		return nil, fmt.Errorf("process %d: %w", pid, err)
 	}
-	return &Departure{s: s, pid: pid, pidfd: pidfd, uid: user.UID}, nil
+	d := &Departure{s: s, pid: pid, pidfd: pidfd, uid: user.UID, to: to}
+	if s.c.Links != nil {
+		d.askForLinks()
+	}
+	return d, nil
 }
 
 // PID is that of the process that holds the files: this one.
@@ -125,8 +137,10 @@ func (d *Departure) Take(fd int, alone, packets bool) ([]byte, error) {
 func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) {
 	ip := own
 	if family, err := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || family == unix.AF_UNIX {
-		if f.Substitute, ip, err = d.relay(own, alone, packets); err != nil {
+		if ip, err = d.relay(own, alone, packets, f); err != nil {
 			return nil, err
+		} else if f.Link != nil {
+			return proto.Marshal(f)
 		}
 		defer func() { _ = unix.Close(ip) }()
 	}
@@ -142,6 +156,22 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 		f.Owner = uint32(l.guest.owner)
 	}
 	return proto.Marshal(f)
+}
+
+// relay describes a pipe or Unix socket. Unless it sets f.Link, it returns a connection, which the caller closes.
+func (d *Departure) relay(fd int, alone, packets bool, f *File) (far int, err error) {
+	if f.Substitute, err = substituteFor(fd); err != nil {
+		return -1, err
+	}
+	f.Substitute.Packets = packets
+	peer, err := otherEnd(fd, f.Substitute)
+	if err == nil {
+		err = d.takeLink(fd, peer, alone, f)
+	}
+	if err != nil || f.Link != nil {
+		return -1, err
+	}
+	return d.relayByTCP(fd, peer, alone, f.Substitute)
 }
 
 // unrivalled fails if another listener takes some of the connections of this one: SO_REUSEPORT.
@@ -230,7 +260,8 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 func (d *Departure) End(left bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
-	var running []*relay
+	d.endLinks(left)
+	var running []*tcpRelay
 	for _, r := range d.relays {
 		if left == (r.inode == 0) {
 			r.head().committed.Store(true)

@@ -14,10 +14,10 @@
 // the time the old socket stops receiving until the migration commits, and whenever there is no tunnel.
 //
 // A pipe or unix(7) socket whose other end stays behind is relayed. The original also stays, the process gets a
-// substitute, and a TCP connection, which migrates like any other, joins the two. Such relays also serve regular files
-// and carry the traffic of named unix(7) sockets.
+// substitute, and a link of package relay joins the two. Such relays also serve regular files and carry the traffic of
+// named unix(7) sockets. With a node of release e6d5524d, a migrating TCP connection takes the place of the link.
 //
-// Everything but named datagram sockets survives a crash of the daemon; see Recover.
+// Everything survives a crash of the daemon; see Recover.
 //
 //	departure.go, arrival.go        the source and target of a migration
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
@@ -26,20 +26,19 @@
 //	guest.go, netns.go              claims and queued packets; the network namespace
 //	recover.go, *_records.go        taking over the sockets, relays and channels of a crashed daemon
 //	transit.go                      the same for sockets whose migration it was committing
-//	relay.go, substitute.go         copying data; substitutes for files that stay behind
-//	journal.go                      the data in a relay, which survives a crash
-//	transfer.go, pipe.go            moving that data with calls whose results also survive
+//	substitute.go, links.go         substitutes for files that stay behind; their relays
+//	tcprelay*.go                    the relays for release e6d5524d
 //	files.go                        regular files
 //	named.go                        named sockets; listener.go and datagrams.go implement the two kinds
 //	follow.go                       listeners on CFS, which migrate with the process
 //	flow.go, packet.go, tunnel.go   flows, packets and tunnels
 //
-// There is one goroutine per raw socket, UDP placeholder, relay, and end of a file or of a named socket's channel.
+// There is one goroutine per raw socket, UDP placeholder, tcpRelay, and end of a file or of a named socket's channel.
 // Three goroutines serve the guests of each owner, one writes to each tunnel, and one expires stale routes. Close
 // waits for all of them. Steering.mu guards all tables and is acquired before tunnel.mu. Neither is held while waiting
 // for another node.
 //
-// The package allows maxRoutes flows per owner, maxRelays relays, maxQueued bytes per queue, and maxProxies datagram
+// The package allows maxRoutes flows per owner, maxRelays TCP relays, maxQueued bytes per queue, and maxProxies datagram
 // senders that can receive replies. Users have shares of the flows, relays and queues. ICMP is not forwarded.
 //
 // The package must never let two sockets answer for one connection, or send a packet for a socket that is not one of

@@ -123,7 +123,7 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		}
 		return dup(file)
 	}
-	e, failed := s.newEnd(&StoredEnd{Relay: newest(a.relays), Served: description})
+	e, failed := s.newEnd(&StoredEnd{Relay: a.newest, Served: description})
 	conn, err := served.NewConn(substitute, e.journal)
 	if err != nil {
 		e.drop()

@@ -2,6 +2,7 @@ package steer
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"io"
 	"sync/atomic"
@@ -10,14 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
-// The channel of a listener carries the File of each connection, which becomes a relay. The answer is a byte; until
-// then the next one stays in the backlog of the real listener.
+// The channel of a listener carries the File of each connection, which becomes a relay. The answer is a byte, and for
+// a link also the node that has adopted it. Until then the next connection stays in the backlog of the real listener.
 const (
 	unconnected = iota
 	connected   // it waits in the substitute
@@ -31,17 +33,20 @@ const backlogTime = 5 * time.Millisecond
 // receives one. StoredEnd.Message is stored after reset, so the journal tells the next daemon what remains to be done.
 type handshake struct {
 	*handshakeState
-	mem []byte
+	mem    []byte
+	passes bool // Named.Linked
 }
 
 type handshakeState struct {
 	sent, received    sys.Mmsg      // Len is -1 before the call
-	heard             [1]byte       // the start of the last message that was received
+	heard             [3]byte       // the start of the last message that was received
 	started, followed atomic.Bool   // only on the node of the real socket
 	source            atomic.Uint64 // the inode of the socket from which a datagram is being moved, or 0
 }
 
-func (h *handshake) mapHandshake(journal int) (err error) {
+func (h *handshake) mapHandshake(e *channelEnd) (err error) {
+	journal := e.journal
+	h.passes = e.stored.GetNamed().GetLinked()
 	if err = unix.Ftruncate(journal, headerSize); err != nil {
 		return err
 	}
@@ -81,11 +86,11 @@ func (l *left) close() {
 
 // keepListener takes a real listener and the end of its channel, whose relay is the newest one.
 func (d *Departure) keepListener(named *Named, listener, channel int) error {
-	e, err := d.s.newEnd(&StoredEnd{Relay: newest(d.relays), Owner: true, Named: named, User: d.uid})
+	e, err := d.s.newEnd(&StoredEnd{Relay: d.newest, Owner: true, Named: named, User: d.uid})
 	l := &left{channelEnd: e, listener: listener, channel: channel, queue: [2]int{-1, -1},
 		file: named.Follows.GetFile()}
 	d.keep(l)
-	if err = cmp.Or(err, l.mapHandshake(e.journal)); err != nil {
+	if err = cmp.Or(err, l.mapHandshake(e)); err != nil {
 		return err
 	}
 	queue, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
@@ -164,7 +169,8 @@ func (s *Steering) passConnection(conn int, l *left) error {
 		err = socket.ErrBusy
 	}
 	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {
-		d := &Departure{s: s, pid: -1, pidfd: -1, uid: l.stored.User}
+		d := &Departure{s: s, pid: -1, pidfd: -1, uid: l.stored.User,
+			canLink: func() (bool, error) { return l.stored.Named.GetLinked(), nil }}
 		if l.stored.Message, err = d.take(conn, true, false, &File{}); err == nil {
 			err = d.store(&Transit{Pid: -1, Connection: inode})
 		}
@@ -177,7 +183,20 @@ func (s *Steering) passConnection(conn int, l *left) error {
 	}
 	if err != nil {
 		return err
-	} else if l.sendOnce(l.channel, l.stored.Message) != nil {
+	}
+	var f File
+	_ = proto.Unmarshal(l.stored.Message, &f) // this node has written it
+	if err = s.offerConnection(l); f.Link != nil && err == nil {
+		s.c.Links.Expect(f.Link, adopterOf(l.heard))
+	} else if f.Link != nil {
+		s.c.Links.Abandon(f.Link)
+	}
+	return err
+}
+
+// offerConnection sends the stored description of a connection. It returns io.EOF unless the substitute has got it.
+func (s *Steering) offerConnection(l *left) error {
+	if l.sendOnce(l.channel, l.stored.Message) != nil {
 		return io.EOF
 	}
 	answer := l.heard[0]
@@ -225,7 +244,7 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 		return f.await(lookTime, unix.POLLIN)
 	}
 	var file File
-	if proto.Unmarshal(room[:n], &file) != nil || file.Socket == nil || file.Substitute == nil {
+	if proto.Unmarshal(room[:n], &file) != nil || file.Socket == nil && file.Link == nil || file.Substitute == nil {
 		return end
 	}
 	a := s.Arrive(f.uid)
@@ -240,6 +259,8 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 	if f.stored.Message = []byte{connected}; err != nil {
 		f.stored.Message[0] = unconnected
 		s.c.Log.Warn("cannot forward a connection to a migrated process", "op", "steer", "err", err)
+	} else if file.Link != nil {
+		f.stored.Message = binary.BigEndian.AppendUint16(f.stored.Message, uint16(s.c.Node))
 	}
 	_, f.client = unix.Close(f.client), -1
 	f.reset()
@@ -288,17 +309,24 @@ func (f *forwarder) connect(of *Substitute) (err error) {
 
 // adopt makes the relay of a connection, and stores the arrival. It returns the inode of client.
 func (a *Arrival) adopt(f *File, client int) (uint64, error) {
-	in, err := a.reopenSocket(f)
-	if err != nil {
-		return 0, err
+	join := func(near int) error { return a.adoptLink(f, near, -1) }
+	if f.Link == nil {
+		in, err := a.reopenSocket(f)
+		if err != nil {
+			return 0, err
+		}
+		join = func(near int) error { return a.relayByTCP(f.Substitute, near, in.fd) }
 	}
+	inode, _ := sys.Inode(client) // it is a socket
 	near, err := dup(client)
 	if err == nil {
-		err = a.relay(f.Substitute, near, in.fd)
+		err = join(near)
 	}
 	if err != nil {
 		return 0, err
 	}
-	inode := a.relays[0].inode
 	return inode, a.store(&Transit{Connection: inode})
 }
+
+// adopterOf returns the node in the answer to a connection that has a link.
+func adopterOf(answer [3]byte) id.Node { return id.Node(binary.BigEndian.Uint16(answer[1:])) }

@@ -139,8 +139,8 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1,
 		client: -1, uid: a.uid, unread: queue{-1, -1}, answers: queue{-1, -1}}
 	a.forwarders, fd = append(a.forwarders, f), -1
-	f.channelEnd, err = a.s.newEnd(&StoredEnd{Relay: newest(a.relays), Named: named, User: a.uid})
-	if err = cmp.Or(err, f.mapHandshake(f.journal)); err != nil {
+	f.channelEnd, err = a.s.newEnd(&StoredEnd{Relay: a.newest, Named: named, User: a.uid})
+	if err = cmp.Or(err, f.mapHandshake(f.channelEnd)); err != nil {
 		return -1, err
 	}
 	open := func() (err error) {
@@ -267,9 +267,14 @@ func (d *Departure) haltForwarder(fd int) *forwarder {
 	if i := slices.IndexFunc(d.forwarders, func(f *forwarder) bool { return f.inode == inode }); i >= 0 {
 		return d.forwarders[i]
 	}
+	// The link of a channel cannot move to an earlier release, so its substitute then stays here like a real socket.
+	var movesLinks bool
+	if d.canLink != nil {
+		movesLinks, _ = d.canLink() // take reports the error
+	}
 	d.s.mu.Lock()
 	f := d.s.forwarders[inode]
-	if f != nil && f.followed {
+	if f != nil && (f.followed || f.Linked && !movesLinks) {
 		f = nil
 	} else if delete(d.s.forwarders, inode); f != nil {
 		ring(f.alarm)

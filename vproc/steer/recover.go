@@ -25,8 +25,9 @@ import (
 // recovery is what Recover has found.
 type recovery struct {
 	Interrupted
+	links       recoveredLinks
 	relays      recoveredRelays
-	leaving     map[uint64]*Departure        // by the IDs of their relays
+	leaving     map[uint64]*Departure        // by the numbers or IDs of their relays
 	arriving    map[uint64]*Arrival          // likewise
 	connections map[uint64]func(commit bool) // the End methods by Transit.Connection
 }
@@ -34,12 +35,19 @@ type recovery struct {
 // Recover takes over the sockets and relays of an earlier Steering, and keeps later ones for the next. It is called
 // once, before ReportLostGuests.
 func (s *Steering) Recover(keep *keeper.Client) (Interrupted, error) {
-	found := &recovery{Interrupted{map[int]*Departure{}, map[string]*Arrival{}}, recoveredRelays{},
+	found := &recovery{Interrupted{map[int]*Departure{}, map[string]*Arrival{}}, nil, recoveredRelays{},
 		map[uint64]*Departure{}, map[uint64]*Arrival{}, map[uint64]func(bool){}}
-	err := s.recoverTables(keep, found)
+	var err error
+	if s.c.Links != nil {
+		found.links, err = s.c.Links.Recover()
+	}
+	err = errors.Join(err, s.recoverTables(keep, found))
 	ends, failed := s.recoverEnds(keep, found)
 	for inode, end := range found.connections {
 		end(slices.ContainsFunc(ends, func(e *recoveredEnd) bool { return e.stored.Connection == inode }))
+	}
+	for _, l := range found.links {
+		l.Resume()
 	}
 	s.restart(found.relays)
 	for _, e := range ends {

@@ -12,6 +12,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
+	relaypb "ssi/ipc/relay/relaypb"
 	socket "ssi/vproc/socket"
 	sync "sync"
 	unsafe "unsafe"
@@ -32,6 +33,7 @@ type File struct {
 	Substitute    *Substitute            `protobuf:"bytes,3,opt,name=substitute,proto3" json:"substitute,omitempty"` // the socket is that of a relay, and the process gets this
 	Served        *Served                `protobuf:"bytes,4,opt,name=served,proto3" json:"served,omitempty"`         // or a file that is served through this
 	Named         *Named                 `protobuf:"bytes,5,opt,name=named,proto3" json:"named,omitempty"`           // or a socket whose channel that is
+	Link          *relaypb.Handover      `protobuf:"bytes,6,opt,name=link,proto3" json:"link,omitempty"`             // the relay is a link, and there is no socket
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,6 +103,13 @@ func (x *File) GetNamed() *Named {
 	return nil
 }
 
+func (x *File) GetLink() *relaypb.Handover {
+	if x != nil {
+		return x.Link
+	}
+	return nil
+}
+
 // Named is a socket of unix(7) that others find.
 type Named struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -112,6 +121,7 @@ type Named struct {
 	Unread        [][]byte               `protobuf:"bytes,6,rep,name=unread,proto3" json:"unread,omitempty"`   // messages of its channel on their way to the process
 	Answers       [][]byte               `protobuf:"bytes,7,rep,name=answers,proto3" json:"answers,omitempty"` // and on their way from it
 	Follows       *Listening             `protobuf:"bytes,8,opt,name=follows,proto3" json:"follows,omitempty"` // if set, the substitute may take the place of the real one
+	Linked        bool                   `protobuf:"varint,9,opt,name=linked,proto3" json:"linked,omitempty"`  // its channel is a link, and so can pass descriptors and the links of connections
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +210,13 @@ func (x *Named) GetFollows() *Listening {
 		return x.Follows
 	}
 	return nil
+}
+
+func (x *Named) GetLinked() bool {
+	if x != nil {
+		return x.Linked
+	}
+	return false
 }
 
 // Listening is a listener on CFS.
@@ -481,6 +498,9 @@ type Transit struct {
 	Relays        []uint64               `protobuf:"fixed64,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`          // see StoredRelay
 	Substitutes   []uint32               `protobuf:"varint,5,rep,packed,name=substitutes,proto3" json:"substitutes,omitempty"` // the indexes of the files that have one; these are stored after the sockets
 	Connection    uint64                 `protobuf:"varint,6,opt,name=connection,proto3" json:"connection,omitempty"`          // as in StoredEnd, if this passes on a connection instead of a process
+	Links         []uint64               `protobuf:"fixed64,7,rep,packed,name=links,proto3" json:"links,omitempty"`
+	Target        uint32                 `protobuf:"varint,8,opt,name=target,proto3" json:"target,omitempty"`        // of a departure
+	Linked        []uint32               `protobuf:"varint,9,rep,packed,name=linked,proto3" json:"linked,omitempty"` // see linkedFile; these are stored after the substitutes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -557,11 +577,32 @@ func (x *Transit) GetConnection() uint64 {
 	return 0
 }
 
+func (x *Transit) GetLinks() []uint64 {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *Transit) GetTarget() uint32 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *Transit) GetLinked() []uint32 {
+	if x != nil {
+		return x.Linked
+	}
+	return nil
+}
+
 // StoredEnd is one end of the channel of a served file or a named listener.
 type StoredEnd struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`        // of its journal
-	Relay         uint64                 `protobuf:"fixed64,2,opt,name=relay,proto3" json:"relay,omitempty"`           // the ID of the channel's relay on this node
+	Relay         uint64                 `protobuf:"fixed64,2,opt,name=relay,proto3" json:"relay,omitempty"`           // the ID or number of the channel's relay on this node
 	Present       []bool                 `protobuf:"varint,3,rep,packed,name=present,proto3" json:"present,omitempty"` // which of its descriptors exist
 	Owner         bool                   `protobuf:"varint,4,opt,name=owner,proto3" json:"owner,omitempty"`            // this node has the real file or socket
 	User          uint32                 `protobuf:"varint,5,opt,name=user,proto3" json:"user,omitempty"`              // of the process
@@ -811,7 +852,7 @@ var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x19vproc/socket/socket.proto\"\xd1\x01\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xfa\x01\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
@@ -819,7 +860,8 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"substitute\x18\x03 \x01(\v2\x15.ssi.steer.SubstituteR\n" +
 	"substitute\x12)\n" +
 	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\x12&\n" +
-	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\"\xf3\x01\n" +
+	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\x12'\n" +
+	"\x04link\x18\x06 \x01(\v2\x13.ssi.relay.HandoverR\x04link\"\x8b\x02\n" +
 	"\x05Named\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
@@ -828,7 +870,8 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\asenders\x18\x05 \x03(\fR\asenders\x12\x16\n" +
 	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
 	"\aanswers\x18\a \x03(\fR\aanswers\x12.\n" +
-	"\afollows\x18\b \x01(\v2\x14.ssi.steer.ListeningR\afollows\"a\n" +
+	"\afollows\x18\b \x01(\v2\x14.ssi.steer.ListeningR\afollows\x12\x16\n" +
+	"\x06linked\x18\t \x01(\bR\x06linked\"a\n" +
 	"\tListening\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\rR\x04user\x12\x14\n" +
@@ -853,7 +896,7 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\tpeer_name\x18\n" +
 	" \x01(\fR\bpeerName\x12,\n" +
 	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
-	"\apackets\x18\f \x01(\bR\apackets\"\xae\x01\n" +
+	"\apackets\x18\f \x01(\bR\apackets\"\xf4\x01\n" +
 	"\aTransit\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12%\n" +
@@ -862,7 +905,10 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\vsubstitutes\x18\x05 \x03(\rR\vsubstitutes\x12\x1e\n" +
 	"\n" +
 	"connection\x18\x06 \x01(\x04R\n" +
-	"connection\"\x98\x03\n" +
+	"connection\x12\x14\n" +
+	"\x05links\x18\a \x03(\x06R\x05links\x12\x16\n" +
+	"\x06target\x18\b \x01(\rR\x06target\x12\x16\n" +
+	"\x06linked\x18\t \x03(\rR\x06linked\"\x98\x03\n" +
 	"\tStoredEnd\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05relay\x18\x02 \x01(\x06R\x05relay\x12\x18\n" +
@@ -905,33 +951,35 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 
 var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_vproc_steer_steer_proto_goTypes = []any{
-	(*File)(nil),          // 0: ssi.steer.File
-	(*Named)(nil),         // 1: ssi.steer.Named
-	(*Listening)(nil),     // 2: ssi.steer.Listening
-	(*Served)(nil),        // 3: ssi.steer.Served
-	(*Substitute)(nil),    // 4: ssi.steer.Substitute
-	(*Transit)(nil),       // 5: ssi.steer.Transit
-	(*StoredEnd)(nil),     // 6: ssi.steer.StoredEnd
-	(*StoredRelay)(nil),   // 7: ssi.steer.StoredRelay
-	(*socket.State)(nil),  // 8: ssi.socket.State
-	(*socket.Option)(nil), // 9: ssi.socket.Option
+	(*File)(nil),             // 0: ssi.steer.File
+	(*Named)(nil),            // 1: ssi.steer.Named
+	(*Listening)(nil),        // 2: ssi.steer.Listening
+	(*Served)(nil),           // 3: ssi.steer.Served
+	(*Substitute)(nil),       // 4: ssi.steer.Substitute
+	(*Transit)(nil),          // 5: ssi.steer.Transit
+	(*StoredEnd)(nil),        // 6: ssi.steer.StoredEnd
+	(*StoredRelay)(nil),      // 7: ssi.steer.StoredRelay
+	(*socket.State)(nil),     // 8: ssi.socket.State
+	(*relaypb.Handover)(nil), // 9: ssi.relay.Handover
+	(*socket.Option)(nil),    // 10: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
 	8,  // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
 	4,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
 	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	9,  // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	2,  // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	9,  // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	0,  // 7: ssi.steer.Transit.files:type_name -> ssi.steer.File
-	3,  // 8: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
-	1,  // 9: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	9,  // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
+	10, // 5: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	2,  // 6: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	10, // 7: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0,  // 8: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	3,  // 9: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
+	1,  // 10: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }

@@ -27,7 +27,7 @@ func (d *Departure) Store() error { return d.store(&Transit{Pid: int32(d.pid)}) 
 
 func (d *Departure) store(t *Transit) (err error) {
 	var fds []int
-	t.Relays = idsOf(d.relays)
+	t.Relays, t.Links, t.Target = idsOf(d.relays), numbersOf(d.links), uint32(d.to)
 	for _, l := range d.sockets {
 		if l.taken {
 			t.Files, fds = append(t.Files, transitFile(l.State, l.guest)), append(fds, l.fd)
@@ -42,7 +42,7 @@ func (a *Arrival) Store(key string) error { return a.store(&Transit{Key: []byte(
 
 func (a *Arrival) store(t *Transit) (err error) {
 	var fds []int
-	t.Relays = idsOf(a.relays)
+	t.Relays, t.Links = idsOf(a.relays), numbersOf(a.links)
 	for _, in := range a.sockets {
 		t.Files, fds = append(t.Files, transitFile(in.State, in.guest)), append(fds, in.fd)
 	}
@@ -50,6 +50,9 @@ func (a *Arrival) store(t *Transit) (err error) {
 		if in.substitute >= 0 {
 			t.Substitutes, fds = append(t.Substitutes, uint32(i)), append(fds, in.substitute)
 		}
+	}
+	for _, f := range a.linked {
+		t.Linked, fds = append(t.Linked, uint32(f.position)), append(fds, f.fd)
 	}
 	a.record, err = a.s.storeTransit(t, fds)
 	return err
@@ -66,7 +69,7 @@ func transitFile(state *socket.State, g *guest) *File {
 func (s *Steering) storeTransit(t *Transit, fds []int) (*keeper.Record, error) {
 	r := s.transits.NewRecord()
 	data, err := proto.Marshal(t)
-	if err != nil || len(fds)+len(t.Relays) == 0 || s.transits == nil {
+	if err != nil || len(fds)+len(t.Relays)+len(t.Links) == 0 || s.transits == nil {
 		return r, err
 	}
 	return r, r.Store(data, fds...)
@@ -76,7 +79,7 @@ func (s *Steering) storeTransit(t *Transit, fds []int) (*keeper.Record, error) {
 func (s *Steering) recoverTransit(found *recovery, r *keeper.Record, data []byte, files []*os.File) (err error) {
 	defer keeper.CloseAll(files)
 	var t Transit
-	if proto.Unmarshal(data, &t) != nil || len(t.Files)+len(t.Substitutes) != len(files) {
+	if proto.Unmarshal(data, &t) != nil || len(t.Files)+len(t.Substitutes)+len(t.Linked) != len(files) {
 		r.Drop()
 		return errors.New("the stored sockets of a migration have an unsupported format")
 	}
@@ -106,6 +109,10 @@ func (found *recovery) addDeparture(d *Departure, t *Transit, fds []int) (err er
 	for _, r := range d.relays {
 		found.leaving[r.id] = d
 	}
+	d.links, d.to = found.links.claim(t.Links), id.Node(t.Target)
+	for _, l := range d.links {
+		found.leaving[l.Number()] = d
+	}
 	for i, f := range t.Files {
 		err = errors.Join(err, d.recoverSocket(f, fds[i]))
 	}
@@ -129,6 +136,14 @@ func (found *recovery) addArrival(a *Arrival, t *Transit, fds []int) (err error)
 			a.recovered[i] = substitute
 		}
 		err = errors.Join(err, a.recoverSocket(f, fds[i], substitute))
+	}
+	a.links = found.links.claim(t.Links)
+	for _, l := range a.links {
+		found.arriving[l.Number()] = a
+	}
+	for i, position := range t.Linked {
+		f := linkedFile{int(position), fds[len(t.Files)+len(t.Substitutes)+i]}
+		a.linked, a.recovered = append(a.linked, f), slices.Insert(a.recovered, f.position, f.fd)
 	}
 	return err
 }

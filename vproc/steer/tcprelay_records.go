@@ -16,12 +16,12 @@ import (
 // a crash. Otherwise it runs if its journal is marked as committed.
 
 // descriptors returns the descriptors that are stored, in order. Only trailing ones can be missing.
-func (r *relay) descriptors() []*int {
+func (r *tcpRelay) descriptors() []*int {
 	return []*int{&r.journal, &r.far, &r.near, &r.stage[0], &r.stage[1], &r.mark}
 }
 
 // store creates or updates the record of a relay. It does nothing before Recover.
-func (s *Steering) store(r *relay) error {
+func (s *Steering) store(r *tcpRelay) error {
 	s.mu.Lock()
 	shelf, uid := s.storedRelays, s.relays[r]
 	s.mu.Unlock()
@@ -44,7 +44,7 @@ func (s *Steering) store(r *relay) error {
 }
 
 // openRelay returns a stored relay, and closes the files.
-func openRelay(stored *StoredRelay, files []*os.File) (_ *relay, err error) {
+func openRelay(stored *StoredRelay, files []*os.File) (_ *tcpRelay, err error) {
 	defer keeper.CloseAll(files)
 	r := emptyRelay()
 	fds := r.descriptors()
@@ -65,7 +65,7 @@ func openRelay(stored *StoredRelay, files []*os.File) (_ *relay, err error) {
 }
 
 // recoveredRelays has the stored relays that no migration has claimed, by ID.
-type recoveredRelays map[uint64]*relay
+type recoveredRelays map[uint64]*tcpRelay
 
 // recoverRelays takes over the stored relays without starting them. The lock is held.
 func (s *Steering) recoverRelays(keep *keeper.Client, found recoveredRelays) (err error) {
@@ -87,7 +87,7 @@ func (s *Steering) recoverRelays(keep *keeper.Client, found recoveredRelays) (er
 }
 
 // claim removes and returns relays. It omits those that have already been ended.
-func (found recoveredRelays) claim(ids []uint64) (relays []*relay) {
+func (found recoveredRelays) claim(ids []uint64) (relays []*tcpRelay) {
 	for _, id := range ids {
 		if r := found[id]; r != nil {
 			relays = append(relays, r)
@@ -97,15 +97,12 @@ func (found recoveredRelays) claim(ids []uint64) (relays []*relay) {
 	return relays
 }
 
-func idsOf(relays []*relay) (ids []uint64) {
+func idsOf(relays []*tcpRelay) (ids []uint64) {
 	for _, r := range relays {
 		ids = append(ids, r.id)
 	}
 	return ids
 }
-
-// newest returns the ID of the last relay.
-func newest(relays []*relay) uint64 { return relays[len(relays)-1].id }
 
 // restart starts or ends each of the relays.
 func (s *Steering) restart(found recoveredRelays) {

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/special"
 	"ssi/internal/sys"
 )
 
@@ -22,7 +21,7 @@ const (
 )
 
 // openStage creates the staging pipe. For a relay that reads the near end, it is a sys.Sluice.
-func (r *relay) openStage() (err error) {
+func (r *tcpRelay) openStage() (err error) {
 	var ends [2]int
 	if r.in.over {
 		ends, err = sys.Pipe(sys.PipeBuffer)
@@ -38,7 +37,7 @@ func (r *relay) openStage() (err error) {
 }
 
 // resumeStage accounts for what the previous daemon left in the staging pipe.
-func (r *relay) resumeStage() {
+func (r *tcpRelay) resumeStage() {
 	switch left := sys.Unread(r.stage[0]); {
 	case r.in.staged > 0:
 		r.unstage(r.in.staged - left)
@@ -59,7 +58,7 @@ func splice(from, to int, offset *int64, size int) (int, error) {
 
 // readPipe takes some messages from the near end. Each is a packet or what a sys.Sluice reads, so that a write of at
 // most PIPE_BUF bytes stays in one piece.
-func (r *relay) readPipe() error {
+func (r *tcpRelay) readPipe() error {
 	read := func(pipe int, b []byte) (int, error) {
 		if !r.packets || pipe != r.near {
 			return r.readMessage(pipe, len(b))
@@ -85,7 +84,7 @@ func (r *relay) readPipe() error {
 }
 
 // readMessage makes one message of up to size bytes that wait in the near end or the staging pipe.
-func (r *relay) readMessage(pipe, size int) (int, error) {
+func (r *tcpRelay) readMessage(pipe, size int) (int, error) {
 	d, c := &r.out, callSplice
 	if _, r.failure = d.room(lengthSize + size); r.failure != nil {
 		return 0, r.failure
@@ -103,7 +102,7 @@ func (r *relay) readMessage(pipe, size int) (int, error) {
 }
 
 // spliceMessage reads the rest of the current message. SIGKILL can interrupt splice(2) in the middle of one.
-func (r *relay) spliceMessage(pipe int) {
+func (r *tcpRelay) spliceMessage(pipe int) {
 	d := &r.out
 	from := d.messageOffset()
 	for end := from + int64(d.size); d.head.offset < end; {
@@ -122,7 +121,7 @@ func (r *relay) spliceMessage(pipe int) {
 
 // batch returns pending messages that one write to an empty pipe does not divide more than separate writes would.
 // more reports whether another whole message follows.
-func (r *relay) batch() (pieces [][]byte, size int, more bool) {
+func (r *tcpRelay) batch() (pieces [][]byte, size int, more bool) {
 	piece, rest, more := cutMessage(r.in.pending())
 	for piece = piece[r.in.done:]; more; piece, rest, more = cutMessage(rest) {
 		used := size % sys.PipeBuffer
@@ -136,7 +135,7 @@ func (r *relay) batch() (pieces [][]byte, size int, more bool) {
 }
 
 // writePipe writes some pending messages to the near end. What remains in the staging pipe has not been written.
-func (r *relay) writePipe() error {
+func (r *tcpRelay) writePipe() error {
 	if d := &r.in; d.staged == 0 {
 		pieces, size, more := r.batch()
 		// splice(2) never appends to a pipe's last buffer, so 16 short lines would fill the pipe.
@@ -159,7 +158,7 @@ func (r *relay) writePipe() error {
 }
 
 // unstage records that n bytes have left the staging pipe.
-func (r *relay) unstage(n int) {
+func (r *tcpRelay) unstage(n int) {
 	if d := &r.in; n > 0 {
 		d.staged -= n
 		d.remove(n, true)
@@ -168,7 +167,7 @@ func (r *relay) unstage(n int) {
 }
 
 // writeByDeputy calls write(2) in a process that outlives this one. made is false if there is no room for a process.
-func (r *relay) writeByDeputy(data []byte) (made bool, err error) {
+func (r *tcpRelay) writeByDeputy(data []byte) (made bool, err error) {
 	runtime.LockOSThread() // else this thread might become a tracer, which waits for all of its children
 	defer runtime.UnlockOSThread()
 	head := r.in.head
@@ -183,43 +182,10 @@ func (r *relay) writeByDeputy(data []byte) (made bool, err error) {
 	return sys.LoadKept(head.started[:]) != sys.NotMade, err
 }
 
-func (r *relay) deputyWrote() {
+func (r *tcpRelay) deputyWrote() {
 	if n := sys.LoadKept(r.in.head.result[:]); n >= 0 {
 		r.in.remove(int(n), true)
 	} else if n == sys.NotMade && sys.LoadKept(r.in.head.started[:]) != sys.NotMade {
 		r.failure = fmt.Errorf("the result of a write is unknown: %w", sys.ErrDeputyLost)
 	}
-}
-
-// openPipe makes a description of its own for an end of one, which need not block.
-func openPipe(fd int, sub *Substitute) (int, error) {
-	if sub.Writes {
-		near, err := sys.OpenAgain(fd, unix.O_WRONLY|unix.O_NONBLOCK)
-		if err == nil && sub.Packets {
-			_ = writePackets(near) // it is a pipe
-		}
-		return near, err
-	}
-	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // it is open
-	near, err := sys.OpenAgain(fd, flags&unix.O_ACCMODE|unix.O_NONBLOCK)
-	if err == nil && sys.Events(fd, 0) == unix.POLLHUP { // a fifo tells that only to who has seen a writer
-		writer, _ := sys.OpenAgain(fd, unix.O_WRONLY|unix.O_NONBLOCK)
-		_ = unix.Close(writer)
-	}
-	return near, err
-}
-
-// writePackets gives a writing end O_DIRECT: pipe(2).
-func writePackets(fd int) error {
-	_, err := unix.FcntlInt(uintptr(fd), unix.F_SETFL, unix.O_DIRECT|unix.O_NONBLOCK)
-	return err
-}
-
-// markFifo marks the near end if it is a fifo that is open for reading and writing.
-func (r *relay) markFifo() error {
-	flags, err := unix.FcntlInt(uintptr(r.near), unix.F_GETFL, 0)
-	if err == nil && r.kind == 0 && flags&unix.O_ACCMODE == unix.O_RDWR {
-		r.mark, err = special.MarkMoved(r.near)
-	}
-	return err
 }

@@ -14,6 +14,10 @@ import (
 	"ssi/internal/usock"
 )
 
+// Release e6d5524d has no links (links.go). A migration from or to such a node joins the real file and its substitute
+// by a TCP connection, which migrates like any other and cannot pass descriptors. The files tcprelay*.go serve only
+// that case.
+
 const (
 	// maxRelays is how many a node has; each takes a thread.
 	maxRelays = 1536
@@ -25,8 +29,8 @@ const (
 	chunk = 128 << 10
 )
 
-// relay copies between a pipe or a socket of unix(7) and a connection. While it is halted its fields say all.
-type relay struct {
+// tcpRelay copies between a pipe or Unix socket and a connection. While it is halted, its fields have its whole state.
+type tcpRelay struct {
 	near, far int
 	kind      int       // of the near socket; 0: it is a pipe
 	in, out   direction // toward the near end, and away from it
@@ -47,12 +51,12 @@ type relay struct {
 	halted chan bool // says whether it has, or has ended before; nil: it does not run. Guarded by Steering.mu
 }
 
-func emptyRelay() *relay {
-	return &relay{near: -1, far: -1, stage: [2]int{-1, -1}, mark: -1, journal: -1, alarm: -1}
+func emptyRelay() *tcpRelay {
+	return &tcpRelay{near: -1, far: -1, stage: [2]int{-1, -1}, mark: -1, journal: -1, alarm: -1}
 }
 
 // newRelay takes the descriptors, whatever the error is.
-func newRelay(near, far, kind int, in, out, packets bool) (r *relay, err error) {
+func newRelay(near, far, kind int, in, out, packets bool) (r *tcpRelay, err error) {
 	r = emptyRelay()
 	r.id, r.near, r.far, r.kind, r.packets = rand.Uint64(), near, far, kind, packets
 	if err := r.createJournal(); err != nil {
@@ -66,14 +70,14 @@ func newRelay(near, far, kind int, in, out, packets bool) (r *relay, err error) 
 	return r, r.openStage()
 }
 
-func (r *relay) messages() bool { return r.kind != unix.SOCK_STREAM }
+func (r *tcpRelay) messages() bool { return r.kind != unix.SOCK_STREAM }
 
-func (r *relay) closeNear() {
+func (r *tcpRelay) closeNear() {
 	usock.CloseAll([]int{r.mark, r.near, r.stage[0], r.stage[1]})
 	r.mark, r.near, r.stage = -1, -1, [2]int{-1, -1}
 }
 
-func (r *relay) close() {
+func (r *tcpRelay) close() {
 	r.closeNear()
 	usock.CloseAll([]int{r.far, r.alarm, r.journal})
 	unmap(&r.header)
@@ -84,14 +88,14 @@ func (r *relay) close() {
 func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 
 // admit charges a new relay to a user, and stores it.
-func (s *Steering) admit(r *relay, uid uint32) error {
+func (s *Steering) admit(r *tcpRelay, uid uint32) error {
 	if err := s.charge(r, uid); err != nil {
 		return err
 	}
 	return s.store(r)
 }
 
-func (s *Steering) charge(r *relay, uid uint32) error {
+func (s *Steering) charge(r *tcpRelay, uid uint32) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.relayUsers.Allows(uid, maxRelays) {
@@ -103,7 +107,7 @@ func (s *Steering) charge(r *relay, uid uint32) error {
 }
 
 // end is for one that does not run.
-func (s *Steering) end(r *relay) {
+func (s *Steering) end(r *tcpRelay) {
 	r.record.Drop()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,7 +118,7 @@ func (s *Steering) end(r *relay) {
 	r.close()
 }
 
-func (s *Steering) start(r *relay) {
+func (s *Steering) start(r *tcpRelay) {
 	halted := make(chan bool, 1)
 	s.mu.Lock()
 	if r.halted = halted; s.ctx.Err() != nil { // a listener makes new ones until the end
@@ -145,7 +149,7 @@ func (s *Steering) start(r *relay) {
 
 // linger ends a finished relay once its peer has received everything. If the connection were closed earlier, the
 // kernel would discard the rest when more input arrives, or when the peer is silent for a few minutes.
-func (s *Steering) linger(r *relay) {
+func (s *Steering) linger(r *tcpRelay) {
 	if r.failure != nil {
 		s.c.Log.Warn("closed a pipe or socket of a migrated process", "op", "steer", "err", r.failure)
 	}
@@ -165,7 +169,7 @@ func (s *Steering) linger(r *relay) {
 }
 
 // halt halts the relay whose near end has an inode, if there is one and that is wanted.
-func (s *Steering) halt(inode uint64, wanted bool) *relay {
+func (s *Steering) halt(inode uint64, wanted bool) *tcpRelay {
 	s.mu.Lock()
 	for r := range s.relays {
 		if halted := r.halted; r.inode == inode && inode != 0 && halted != nil && wanted {
@@ -183,7 +187,7 @@ func (s *Steering) halt(inode uint64, wanted bool) *relay {
 }
 
 // run copies until it is interrupted, which it reports, or all is over.
-func (r *relay) run() bool {
+func (r *tcpRelay) run() bool {
 	for r.near >= 0 && r.failure == nil && (!r.in.over || !r.out.over) {
 		files := r.interest()
 		if _, err := unix.Poll(files, -1); err != nil {
@@ -208,7 +212,7 @@ func (r *relay) run() bool {
 }
 
 // interest is what it waits for. An end that nothing is to be written to has nothing to say by a hang-up.
-func (r *relay) interest() []unix.PollFd {
+func (r *tcpRelay) interest() []unix.PollFd {
 	near, far := unix.PollFd{Fd: int32(r.near)}, unix.PollFd{Fd: int32(r.far)}
 	if _, whole := r.next(); whole || r.in.ended && !r.in.over {
 		near.Events = unix.POLLOUT
@@ -233,7 +237,7 @@ func (r *relay) interest() []unix.PollFd {
 }
 
 // settle passes on the end of each direction, either way. It saves that last, because a shutdown can be repeated.
-func (r *relay) settle(near, far int16) {
+func (r *tcpRelay) settle(near, far int16) {
 	const gone = unix.POLLHUP | unix.POLLERR
 	over := cursor{ended: true, over: true}
 	_, whole := r.next()
@@ -252,7 +256,7 @@ func (r *relay) settle(near, far int16) {
 }
 
 // shut shuts a socket down, unless other processes may have it: the last who closes it does that.
-func (r *relay) shut(how int) {
+func (r *tcpRelay) shut(how int) {
 	if r.kind != 0 && !r.shared {
 		_ = unix.Shutdown(r.near, how)
 	}

@@ -59,7 +59,7 @@ type direction struct {
 	buffer []byte
 }
 
-func (r *relay) createJournal() (err error) {
+func (r *tcpRelay) createJournal() (err error) {
 	if r.journal, err = unix.MemfdCreate("ssi-relay", unix.MFD_CLOEXEC); err == nil {
 		err = cmp.Or(unix.Ftruncate(r.journal, 3*maxBuffer), r.lockJournal())
 	}
@@ -70,31 +70,18 @@ func (r *relay) createJournal() (err error) {
 }
 
 // lockJournal takes a POSIX lock, which lasts until this process and its deputies have exited.
-func (r *relay) lockJournal() error {
+func (r *tcpRelay) lockJournal() error {
 	return unix.FcntlFlock(uintptr(r.journal), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
 }
 
-func (r *relay) mapJournal() (err error) {
+func (r *tcpRelay) mapJournal() (err error) {
 	if r.header, err = mapShared(r.journal, 0, headerSize); err != nil {
 		return err
 	}
 	return cmp.Or(r.in.open(&r.head().in, r.journal, maxBuffer), r.out.open(&r.head().out, r.journal, 2*maxBuffer))
 }
 
-func (r *relay) head() *journalHeader { return sys.Overlay[journalHeader](r.header) }
-
-func mapShared(file int, offset int64, size int) ([]byte, error) {
-	mem, err := unix.Mmap(file, offset, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		return nil, fmt.Errorf("map a relay's journal: %w", err)
-	}
-	return mem, nil
-}
-
-func unmap(mem *[]byte) {
-	_ = unix.Munmap(*mem) // fails if it is nil
-	*mem = nil
-}
+func (r *tcpRelay) head() *journalHeader { return sys.Overlay[journalHeader](r.header) }
 
 func (d *direction) open(head *directionHeader, file int, base int64) error {
 	*d = direction{cursor: head.cursors[head.current.Load()&1], head: head, file: file, base: base}

@@ -37,7 +37,7 @@ func (d *direction) messageOffset() int64 { return d.base + int64(d.end+lengthSi
 
 // complete applies the result of a direction's call. It saves nothing after a failure, which the next daemon would
 // therefore find again.
-func (r *relay) complete(d *direction) {
+func (r *tcpRelay) complete(d *direction) {
 	switch n := int(d.head.message.Len); {
 	case d.call == callReceive && n >= 0:
 		r.received(d, n)
@@ -57,7 +57,7 @@ func (r *relay) complete(d *direction) {
 }
 
 // resume waits for the last calls of the previous daemon, and applies their results.
-func (r *relay) resume(ctx context.Context) error {
+func (r *tcpRelay) resume(ctx context.Context) error {
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
 		if r.lockJournal() != nil {
 			continue
@@ -72,7 +72,7 @@ func (r *relay) resume(ctx context.Context) error {
 }
 
 // receive reads up to size bytes from a socket.
-func (r *relay) receive(d *direction, fd, size int) error {
+func (r *tcpRelay) receive(d *direction, fd, size int) error {
 	room, err := d.room(lengthSize + size)
 	if err != nil {
 		r.failure = err
@@ -91,7 +91,7 @@ func (r *relay) receive(d *direction, fd, size int) error {
 	return err
 }
 
-func (r *relay) received(d *direction, n int) {
+func (r *tcpRelay) received(d *direction, n int) {
 	message := d == &r.out && r.messages()
 	switch _, _, flags := d.head.message.Received(); {
 	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
@@ -105,14 +105,14 @@ func (r *relay) received(d *direction, n int) {
 }
 
 // send writes the start of the pending data to a socket.
-func (r *relay) send(d *direction, fd int, data []byte) error {
+func (r *tcpRelay) send(d *direction, fd int, data []byte) error {
 	d.begin(callSend)
 	defer r.complete(d)
 	return d.head.message.Send(fd, data, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
 // afterRead ends a direction if its source has failed. It reports whether the read has moved something.
-func (r *relay) afterRead(d *direction, err error) bool {
+func (r *tcpRelay) afterRead(d *direction, err error) bool {
 	if err != nil && !errors.Is(err, unix.EAGAIN) && r.failure == nil {
 		d.ended = true
 		d.save()
@@ -121,7 +121,7 @@ func (r *relay) afterRead(d *direction, err error) bool {
 }
 
 // afterWrite is like afterRead for the destination.
-func (r *relay) afterWrite(d *direction, err error) bool {
+func (r *tcpRelay) afterWrite(d *direction, err error) bool {
 	if err != nil && !errors.Is(err, unix.EAGAIN) && r.failure == nil {
 		d.set(cursor{ended: true})
 	}
@@ -130,16 +130,16 @@ func (r *relay) afterWrite(d *direction, err error) bool {
 
 // The following methods do not block, and report whether they have moved something.
 
-func (r *relay) readFar() bool {
+func (r *tcpRelay) readFar() bool {
 	return !r.in.ended && r.failure == nil && r.afterRead(&r.in, r.receive(&r.in, r.far, chunk))
 }
 
-func (r *relay) writeFar() bool {
+func (r *tcpRelay) writeFar() bool {
 	data := r.out.pending()
 	return len(data) > 0 && r.failure == nil && r.afterWrite(&r.out, r.send(&r.out, r.far, data))
 }
 
-func (r *relay) readNear() bool {
+func (r *tcpRelay) readNear() bool {
 	switch {
 	case r.out.ended || r.failure != nil:
 		return false
@@ -155,7 +155,7 @@ func (r *relay) readNear() bool {
 	return r.afterRead(&r.out, err)
 }
 
-func (r *relay) writeNear() bool {
+func (r *tcpRelay) writeNear() bool {
 	piece, whole := r.next()
 	if !whole || r.failure != nil {
 		return false
@@ -171,7 +171,7 @@ func (r *relay) writeNear() bool {
 }
 
 // next is what is to be written to the near end, if it is all there.
-func (r *relay) next() (piece []byte, whole bool) {
+func (r *tcpRelay) next() (piece []byte, whole bool) {
 	if piece = r.in.pending(); !r.messages() {
 		return piece, len(piece) > 0
 	}
