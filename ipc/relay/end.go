@@ -16,9 +16,9 @@ const nearTime = 1
 
 // file is a descriptor that goroutines wait for, one to read and one to write.
 //
-// Go's poller wakes two threads for each event, which takes longer than all else that a message needs. So one goroutine
-// of the daemon at a time waits in the kernel first. The poller gets only an epoll(7), in which the descriptor is
-// while somebody waits; so a socket that a program has, too, needs no O_NONBLOCK.
+// Go's poller wakes two threads for each event, which takes longer than all else that a message needs. So one
+// goroutine of the daemon at a time waits in the kernel first. The poller gets only an epoll(7), in which the
+// descriptor is while somebody waits; so a socket that a program has, too, needs no O_NONBLOCK.
 type file struct {
 	fd     int
 	near   *atomic.Bool // somebody waits in the kernel

@@ -22,8 +22,9 @@ func handoverOf(s journal.State) *relaypb.Handover {
 
 func stateOf(h *relaypb.Handover) journal.State {
 	who := identityFromWire(h.Sender)
-	return journal.State{Acked: h.Acked, Log: h.Log, Finished: h.Finished, Delivered: h.Delivered, Done: max(h.Done, 0),
-		Begun: h.Begun, Sender: unix.Ucred{Pid: int32(who.PID), Uid: who.UID, Gid: who.GID}}
+	return journal.State{Acked: h.Acked, Log: h.Log, Finished: h.Finished, Delivered: h.Delivered,
+		Done: max(h.Done, 0), Begun: h.Begun,
+		Sender: unix.Ucred{Pid: int32(who.PID), Uid: who.UID, Gid: who.GID}}
 }
 
 // peekQueues adds what waits between the link's end and the program's end.

@@ -217,8 +217,9 @@ func (l *Link) Export(program int) (*relaypb.Handover, error) {
 	return h, nil
 }
 
-// Reclaim halts and returns the fixed end of a link, with a descriptor of its file, if that is on this node and nothing
-// is in transit. The process can then use the file directly, and the caller closes the link. Otherwise it returns nil.
+// Reclaim halts and returns the fixed end of a link, with a descriptor of its file, if that is on this node and
+// nothing is in transit. The process can then use the file directly, and the caller closes the link. Otherwise it
+// returns nil.
 func (m *Migrations) Reclaim(h *relaypb.Handover) (*Link, int) {
 	r := m.relay
 	r.mu.Lock()

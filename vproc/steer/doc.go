@@ -38,8 +38,8 @@
 // waits for all of them. Steering.mu guards all tables and is acquired before tunnel.mu. Neither is held while waiting
 // for another node.
 //
-// The package allows maxRoutes flows per owner, maxRelays TCP relays, maxQueued bytes per queue, and maxProxies datagram
-// senders that can receive replies. Users have shares of the flows, relays and queues. ICMP is not forwarded.
+// The package allows maxRoutes flows per owner, maxRelays TCP relays, maxQueued bytes per queue, and maxProxies
+// datagram senders that can receive replies. Users have shares of the flows, relays and queues. ICMP is not forwarded.
 //
 // The package must never let two sockets answer for one connection, or send a packet for a socket that is not one of
 // its guests.

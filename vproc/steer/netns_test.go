@@ -74,7 +74,7 @@ func newTwoNodes(t *testing.T) *twoNodes {
 
 // move migrates sockets, and closes the old ones.
 func (n *twoNodes) move(from, to *Steering, fds []int) (moved []int) {
-	d, err := from.Depart(os.Getpid())
+	d, err := from.Depart(os.Getpid(), 0)
 	testkit.Must(n.t, err)
 	d.Quiet(context.Background(), fds)
 	a := to.Arrive(0)

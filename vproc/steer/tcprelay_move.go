@@ -26,7 +26,8 @@ func (d *Departure) relayByTCP(fd int, peer uint64, alone bool, sub *Substitute)
 	if err != nil {
 		return -1, err
 	}
-	if slices.ContainsFunc(d.relays, func(r *tcpRelay) bool { return r.file == inode && (r.inode != 0 || sub.Reads) }) {
+	conflicts := func(r *tcpRelay) bool { return r.file == inode && (r.inode != 0 || sub.Reads) }
+	if slices.ContainsFunc(d.relays, conflicts) {
 		return -1, errTwice
 	}
 	if r := d.s.halt(peer, alone); r != nil {

@@ -99,8 +99,8 @@ func (t *tracee) awaitScript(s *script, socket int) error {
 		} else if err != nil && !errors.Is(err, unix.EINTR) {
 			return err
 		}
-		var info unix.Siginfo
-		_ = unix.Waitid(unix.P_PID, t.PID, &info, unix.WEXITED|unix.WNOWAIT|unix.WNOHANG|unix.WALL, nil) // it is traced
+		var info unix.Siginfo // stays empty on failure
+		_ = unix.Waitid(unix.P_PID, t.PID, &info, unix.WEXITED|unix.WNOWAIT|unix.WNOHANG|unix.WALL, nil)
 		if info.Signo == 0 {
 			continue
 		}

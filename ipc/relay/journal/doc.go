@@ -1,5 +1,5 @@
-// Package journal keeps the state of a relayed socket or pipe in a memory file, so that the next daemon continues where
-// a killed one stopped. PID 1's descriptor store holds that file together with the relayed descriptor.
+// Package journal keeps the state of a relayed socket or pipe in a memory file, so that the next daemon continues
+// where a killed one stopped. PID 1's descriptor store holds that file together with the relayed descriptor.
 //
 // A process that is killed in read(2) or write(2) never learns the result. This package therefore moves data with
 // calls whose results outlive the caller; see docs/decisions/0062-ipc-survives-iod.md.
