@@ -315,12 +315,9 @@ def descriptors_after_a_move():
     server.move(b.node)
     a.do("s.send(b'1'); d.send(b'2')")
     server.says("s.recv(9), d.recv(9)", (b"1", b"2"))
-    if a("unix().getsockopt(SOL_SOCKET, 83)") == "ENOPROTOOPT":  # SO_PASSRIGHTS, Linux 6.16
-        a.do("send_fds(d, [b'3'], [0])")
-        server.says("recv_fds(d, 9, 9)[:2]", (b"3", []))
-        return
-    for sender, through in (a, "s"), (a, "d"), (server, "s"):
-        sender.says(f"send_fds({through}, [b'x'], [0])", "EPERM")
+    for sender, receiver, through in (a, server, "s"), (a, server, "d"), (server, a, "s"):
+        sender.do(f"r, w = os.pipe(); send_fds({through}, [b'x'], [r]); os.close(r); os.write(w, b'y'); os.close(w)")
+        receiver.says(f"data, (r,), _, _ = recv_fds({through}, 9, 9)\ndata + rest(r)", b"xy")
     a.do("s.send(b'3')")
     server.says("s.recv(9)", b"3")
 

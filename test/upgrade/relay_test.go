@@ -3,6 +3,7 @@ package upgrade_test
 import (
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
@@ -29,10 +30,17 @@ func TestUpgradeMigratedRelays(t *testing.T) {
 	testkit.Long(t, "it builds the last release")
 	t.Parallel()
 	old := releasedBinary(t, previous)
-	c := harness.StartCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	c := harness.Start(t, 3, harness.WithProfile("lan"), func(o *lab.Options) { o.Former, o.Root = old, "/" })
+	for _, n := range harness.FirstNodes(2) {
+		testkit.Must(t, c.Upgrade(c.Context(), n))
+		testkit.Must(t, c.Crash(c.Context(), n))
+		c.WaitState(3, n, api.Down)
+		testkit.Must(t, c.StartNode(c.Context(), n))
+		c.WaitState(3, n, api.Up)
+		c.WaitServing(harness.FirstNodes(3))
+		c.WaitSettled(3)
+	}
 	c.Install("pipes.py", "named.py")
-	c.Script(1, "for n in 2 1; do ssi upgrade --node $n "+releases(c, "rm B", 1)+"/A; done")
-	rolesRun(c, "A", 1, 2)
 	for _, tour := range []string{"2 3 2 1", "3 2 1"} { // the first relay is a link, or is not
 		c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 /srv/pipes.py; ask
 for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`, "^(ok\n)+whole\nstatus 42\n$")
