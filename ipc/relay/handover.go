@@ -30,7 +30,7 @@ func stateOf(h *relaypb.Handover) journal.State {
 // peekQueues adds what waits between the link's end and the program's end.
 func peekQueues(h *relaypb.Handover, kind, end, program int) (err error) {
 	switch {
-	case kind == 0 && readOnly(end):
+	case kind == 0 && isSource(end):
 		h.Output, err = peekPipe(end)
 	case kind == 0:
 		h.Input, err = peekPipe(program)

@@ -37,7 +37,7 @@ func newPipe(l *Link, e End) side {
 		e.More = func(int) bool { return false }
 	}
 	_ = unix.SetNonblock(e.FD, true)
-	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: readOnly(e.FD), more: e.More, mark: -1,
+	p := &pipe{file: l.relay.newFile(e.FD), link: l, reads: isSource(e.FD), more: e.More, mark: -1,
 		keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
 	if e.Pending != nil {
 		p.setPending(e.Pending.Data)
@@ -45,9 +45,10 @@ func newPipe(l *Link, e End) side {
 	return p
 }
 
-func readOnly(fd int) bool {
+// isSource reports whether a link reads from a pipe. A migrated process may have left a fifo with O_RDWR.
+func isSource(fd int) bool {
 	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // -1 if it is closed
-	return flags&unix.O_ACCMODE == unix.O_RDONLY
+	return flags&unix.O_ACCMODE == unix.O_RDONLY || flags&unix.O_ACCMODE == unix.O_RDWR
 }
 
 func (p *pipe) produce() error {

@@ -51,7 +51,7 @@ func (l *Link) newJournal(e End) (*journal.Journal, error) {
 		j.SetPeer(l.node(), l.far.Load().moves)
 	}
 	if l.call.Type == 0 {
-		if err := j.AddStage(readOnly(e.FD), l.call.Packets); err != nil {
+		if err := j.AddStage(isSource(e.FD), l.call.Packets); err != nil {
 			j.Close()
 			return nil, err
 		}
