@@ -54,7 +54,7 @@ type State struct {
 
 // Settled reports whether everything that was read from the program is in the log. No transfer may be in progress.
 func (j *Journal) Settled() bool {
-	return !j.outbound().reading && !(j.head.source && sys.Unread(j.stage[0]) > 0)
+	return !j.outbound().reading && (!j.head.source || sys.Unread(j.stage[0]) == 0)
 }
 
 // Export returns the state of a Journal that is Settled.
