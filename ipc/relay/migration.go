@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -22,7 +23,12 @@ import (
 	"ssi/ipc/relay/relaypb"
 )
 
-const methodAccepts = "ssi.ipc.Relay/Accepts"
+const (
+	methodAccepts = "ssi.ipc.Relay/Accepts"
+	acceptsTime   = 2 * time.Second
+)
+
+var errOlderInit = errors.New("the node cannot store relays until its PID 1 is upgraded")
 
 // Migrations has the links of processes that have migrated away from a pipe or socket. It makes no request to another
 // node while a process is frozen: each end is created, halted, from a Handover that travels in the process's image.
@@ -41,7 +47,7 @@ func NewMigrations(h *iod.Host, inView func(func() error) error,
 	h.Transport.Handle(methodMoved, ics.Unary(r.moved))
 	h.Transport.Handle(methodAccepts, ics.Unary(func(context.Context, *emptypb.Empty) (*emptypb.Empty, error) {
 		if !r.storesLinks() {
-			return nil, errno.New(errno.NotFound, "", h.Self, "the node cannot store links")
+			return nil, errno.New(errno.NotFound, "", h.Self, "%w", errOlderInit)
 		}
 		return &emptypb.Empty{}, nil
 	}))
@@ -75,7 +81,8 @@ func (l *Link) Resume() {
 // Number identifies a link on this node.
 func (l *Link) Number() uint64 { return l.number }
 
-// Accepts reports whether this node and node n can have links. A positive answer is remembered until Forget.
+// Accepts reports whether this node and node n can have links. A positive answer is remembered until Forget. If
+// the node runs this version but its daemon is silent, Accepts reports true and leaves a refusal to Adopt.
 func (m *Migrations) Accepts(ctx context.Context, n id.Node) (bool, error) {
 	r := m.relay
 	r.mu.Lock()
@@ -87,7 +94,11 @@ func (m *Migrations) Accepts(ctx context.Context, n id.Node) (bool, error) {
 	defer cancel()
 	err := m.reach(ctx, n)
 	if err == nil {
-		err = r.host.Call(ctx, n, methodAccepts, &emptypb.Empty{}, &emptypb.Empty{})
+		brief, cancel := context.WithTimeout(ctx, acceptsTime)
+		defer cancel()
+		if err = r.host.Call(brief, n, methodAccepts, &emptypb.Empty{}, &emptypb.Empty{}); brief.Err() != nil {
+			return true, nil
+		}
 	}
 	if errors.Is(err, errors.ErrUnsupported) || errno.Is(err, errno.NotFound) {
 		return false, nil
@@ -128,6 +139,9 @@ func (m *Migrations) Lend(to id.Node, c Call, file Loan) (*Link, *relaypb.Handov
 // Adopt returns the halted, movable end of a link. It takes end, a new pipe or socket. program is the other end of
 // that, or -1 if h is from Lend.
 func (m *Migrations) Adopt(h *relaypb.Handover, c Call, end, program int) (*Link, error) {
+	if !m.relay.storesLinks() {
+		return nil, errors.Join(errOlderInit, unix.Close(end))
+	}
 	l := m.relay.newLink(id.Node(h.Owner), c)
 	l.number, l.dialed = h.Link+uint64(h.Moves), true
 	l.far.Store(newRemote(id.Node(h.Owner), h.Moves))
