@@ -75,6 +75,7 @@ func Run(version string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
 	defer context.AfterFunc(ctx, n.markStopped)() // a slow shutdown ends with SIGKILL
+	go cacheProgram(ctx, log)                     // nothing waits for it, because it may wait for a disk
 	err = cfgErr
 	if err == nil {
 		err = n.run(ctx)
