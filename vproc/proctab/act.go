@@ -65,7 +65,9 @@ func (r *Reader) actHeld(who sys.Identity, t target, call action) (out outcome, 
 		return outcome{moved: n}, nil
 	}
 	if out.errno, err = r.one(who, t, out.moves, call); out.errno == unix.ESRCH {
-		out.moved = r.transitRedirect(t.PID)
+		if out.moved = r.transitRedirect(t.PID); out.moved == 0 && !t.Surrogate {
+			out.moved = r.lives(t.PID) // it may have become a surrogate just now
+		}
 	}
 	return out, err
 }

@@ -1,6 +1,7 @@
 package proctab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,8 +122,8 @@ func (n *Node) List(ctx context.Context, req *ListRequest, send func(*ListReply)
 		return err
 	}
 	last := &ListReply{Processes: batch, Load: loadMessage(l), Moved: n.reader.moved(pids)}
-	if len(pids) == 0 && n.reader.places != nil {
-		last.Moves = n.reader.places.Moves().Encode()
+	if n.reader.places != nil {
+		last.Moves = movesAmong(n.reader.places.Moves(), pids).Encode()
 	}
 	return send(last)
 }
@@ -167,7 +168,7 @@ func (n *Node) exists(pid id.PID) (here bool, moved id.Node) {
 	if pid > 0 && !n.reader.hidden(pid) && !errors.Is(unix.Kill(int(pid), 0), unix.ESRCH) {
 		return true, 0
 	}
-	return false, n.reader.transitRedirect(pid)
+	return false, cmp.Or(n.reader.lives(pid), n.reader.transitRedirect(pid)) // it may have left just now
 }
 
 // Loads implements the service.

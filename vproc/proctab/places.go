@@ -78,3 +78,17 @@ func (r *Reader) group(uid uint32, group id.PID, moves place.Moves) ([]id.PID, e
 	}
 	return slices.DeleteFunc(members, omitted), nil
 }
+
+// movesAmong returns the report for a listing of pids, or of all processes if there are none. A named process that has
+// just arrived counts as moving, because the listing may have seen its surrogate, and no other node is asked for it.
+func movesAmong(all place.Moves, pids []id.PID) (m place.Moves) {
+	if len(pids) == 0 {
+		return all
+	}
+	for _, pid := range pids {
+		if all.Skips(pid) || slices.Contains(all.Arrived, pid) {
+			m.Moving = append(m.Moving, pid)
+		}
+	}
+	return m
+}

@@ -78,6 +78,47 @@ func TestProcessInTransit(t *testing.T) {
 	}
 }
 
+// returning is a Places whose process is hidden once, and has returned home by the next question.
+type returning struct {
+	places
+	pid  id.PID
+	seen atomic.Bool
+}
+
+func (r *returning) Hidden(pid id.PID) bool { return pid == r.pid && !r.seen.Swap(true) }
+
+func (r *returning) Moves() place.Moves { return place.Moves{Arrived: []id.PID{r.pid}} }
+
+// leaving is a Places whose process leaves for node 3 as soon as its location has been asked for.
+type leaving struct {
+	places
+	left atomic.Bool
+}
+
+func (l *leaving) Hidden(id.PID) bool { return l.left.Load() }
+
+func (l *leaving) Lives(id.PID) id.Node {
+	if l.left.Swap(true) {
+		return 3
+	}
+	return 0
+}
+
+// A process is found although it migrates between two steps of a request.
+func TestMigrationWithinRequest(t *testing.T) {
+	needRoot(t)
+	pid := id.PID(sleeper(t, 0).Process.Pid)
+	if here, moved := nodeOf(t, "/proc", 2, &leaving{}).exists(pid); here || moved != 3 {
+		t.Errorf("a process that leaves: here %v, moved to %d", here, moved)
+	}
+	var last *ListReply
+	testkit.Must(t, nodeOf(t, "/proc", 2, &returning{pid: pid}).List(testContext(t),
+		&ListRequest{Pids: []int32{int32(pid)}}, func(r *ListReply) error { last = r; return nil }))
+	if want := (place.Moves{Moving: []id.PID{pid}}).Encode(); !slices.Equal(last.GetMoves(), want) {
+		t.Errorf("a process that returns is not left to the requester: %v", last)
+	}
+}
+
 // procOf is a proc(5) with processes of these PIDs, as their own groups.
 func procOf(t *testing.T, pids ...id.PID) string {
 	t.Helper()

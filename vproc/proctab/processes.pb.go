@@ -89,7 +89,7 @@ type ListReply struct {
 	Processes     []*ProcessMessage      `protobuf:"bytes,1,rep,name=processes,proto3" json:"processes,omitempty"`
 	Load          *LoadMessage           `protobuf:"bytes,2,opt,name=load,proto3" json:"load,omitempty"`
 	Moved         []*Moved               `protobuf:"bytes,3,rep,name=moved,proto3" json:"moved,omitempty"` // of those that were named: what lives elsewhere
-	Moves         []byte                 `protobuf:"bytes,4,opt,name=moves,proto3" json:"moves,omitempty"` // with load, if none was named: an encoded place.Moves
+	Moves         []byte                 `protobuf:"bytes,4,opt,name=moves,proto3" json:"moves,omitempty"` // with load: an encoded place.Moves
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
