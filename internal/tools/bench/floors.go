@@ -213,7 +213,8 @@ func loopbackPair() (ends [2]int, err error) {
 		return ends, err
 	}
 	defer unix.Close(listener)
-	bound := errors.Join(unix.Bind(listener, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), unix.Listen(listener, 1))
+	loopback := &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}
+	bound := errors.Join(unix.Bind(listener, loopback), unix.Listen(listener, 1))
 	at, named := unix.Getsockname(listener)
 	ends[1], err = unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err = errors.Join(bound, named, err); err == nil {

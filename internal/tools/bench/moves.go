@@ -68,6 +68,7 @@ func moveRows() []moveRow {
 		{"1 GB migrated while frozen", seconds, "whole 1000 1 full", "took", 0, memory, 0},
 		{"a missing page", us, "page 400 2", "page", 3.5, fault, 0},
 		{"rfork, 10 MB", ms, "rfork 10 9", "rfork", 6, fork, 0},
+		{"a levelled program that runs elsewhere", ms, "exec 0 19", "exec", 8, stop, 0},
 		{"relayed pipe, writing", mbPerSec, "pipe 1 1", "away", 0.6, pipe, 0},
 		{"relayed pipe, reading", mbPerSec, "pipe-in 1 1", "away", 0.6, pipe, 0},
 		{"migrated TCP, sending", mbPerSec, "tcp 1 1 " + lab.Addr(3), "away", 0.55, tcp, 0},
@@ -109,7 +110,8 @@ func (s *site) startMoves(ctx context.Context) (err error) {
 	}
 	for n := id.Node(1); n <= nodes; n++ {
 		const add = `set -- $1 $(ip -br address show to $0); ip address add $1/64 dev ${2%@*} nodad`
-		if out, status, err := s.lab.Console(ctx, n, "sh", "-c", add, lab.Addr(n), addr6(n)); err != nil || status != 0 {
+		out, status, err := s.lab.Console(ctx, n, "sh", "-c", add, lab.Addr(n), addr6(n))
+		if err != nil || status != 0 {
 			return errors.Join(err, fmt.Errorf("add an IPv6 address to node %d: %s", n, out))
 		}
 	}

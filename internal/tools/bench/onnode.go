@@ -22,7 +22,8 @@ const (
 func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 	onnode := []string{nodeBinary, "onnode", "2", "true"}
 	single := load{Parallel: 1, For: oneByOne, Max: 300}
-	whole := Result{Figure: "onnode 2 true, whole process", Unit: ms, Budgets: []Budget{{Limit: onnodeBudget, Times: true}}}
+	whole := Result{Figure: "onnode 2 true, whole process", Unit: ms,
+		Budgets: []Budget{{Limit: onnodeBudget, Times: true}}}
 	client := Result{Figure: "the same by a running client", Unit: ms}
 
 	if err := s.timed(ctx, &whole, jobProcs, order{Load: single, Argv: onnode}); err != nil {

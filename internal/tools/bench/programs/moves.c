@@ -8,6 +8,8 @@
  *   crowd HOW  as gap, with a pipe to the parent, while another process has 20,000 descriptors
  *   page       they move themselves, and touch pages that have not come: "page", in µs
  *   rfork      "rfork", in ms
+ *   exec       starts a registered program on an overloaded node, until COUNT have run elsewhere: "exec", in ms
+ *   node       is that program; its exit status is its node
  *   compute, pipe, pipe-in, tcp ADDRESS, tcp-in ADDRESS
  *              they work, move and work again: "home" and "away", in millions a second
  *   sleep      closes its output, and waits for CRIU
@@ -27,6 +29,7 @@
 #include <linux/userfaultfd.h>
 #include <netdb.h>
 #include <pthread.h>
+#include <sched.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
@@ -34,6 +37,7 @@
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/ptrace.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
@@ -246,6 +250,31 @@ static void forks(void)
 	printf("%s %f\n", is("fork") ? "floor" : "rfork", (now() - began) * 1e3), await(child);
 }
 
+static void shell(const char *script)
+{
+	if (system(script))
+		errx(1, "%s: failed", script);
+}
+
+/* The load consists of tasks with idle priority, which delay nothing. They end with this process. */
+static void levelled(int count)
+{
+	char *job[] = {"/srv/job", "node", "0", "1", 0};
+	shell("cp /srv/moves /srv/job && echo /srv/job >/cluster/etc/loadlevellist");
+	for (long i = 2 * sysconf(_SC_NPROCESSORS_ONLN); i > 0; i--)
+		if (!must(fork(), "fork"))
+			for (prctl(PR_SET_PDEATHSIG, SIGKILL), sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0});;)
+				;
+	for (int status; count > 0; usleep(3000)) {
+		pid_t pid;
+		double began = now();
+		must(-posix_spawn(&pid, *job, 0, 0, job, environ), *job), must(waitpid(pid, &status, 0), "wait");
+		if (WEXITSTATUS(status) > 1)
+			count--, printf("exec %f\n", (now() - began) * 1e3);
+	}
+	shell(": >/cluster/etc/loadlevellist");
+}
+
 /* For half a second, on a file unless that is -1. */
 static double work(int fd)
 {
@@ -310,6 +339,10 @@ int main(int argc, char **argv)
 		return 2;
 	setlinebuf(stdout), signal(SIGUSR1, note_complete);
 	what = argv[1], size = atol(argv[2]) * MEGA;
+	if (is("node"))
+		return syscall(CLUSTERNODE_NUM);
+	if (is("exec"))
+		return levelled(atoi(argv[3])), 0;
 	memory = memset(new_pages(size + 1, 0), 1, size);
 	pid_t child, other = is("crowd") ? crowd() : 0;
 	for (int i = atoi(argv[3]); i > 0; i--) {
