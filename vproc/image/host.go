@@ -1,5 +1,7 @@
 package image
 
+import "sync/atomic"
+
 // Host has the facts about this machine that stay the same while it runs, and buffers for images. A daemon keeps one,
 // so that no process is frozen while they are determined. It is safe for concurrent use.
 type Host struct {
@@ -8,7 +10,8 @@ type Host struct {
 	clockPatch      clockPatch
 	masterOfFilters bool
 
-	buffers chan []byte // free ones
+	buffers    chan []byte                // free ones
+	lastMounts atomic.Pointer[mountFacts] // most processes have the same mounts
 }
 
 const (

@@ -1,7 +1,7 @@
 package image
 
 import (
-	"io"
+	"bytes"
 	"os"
 	"slices"
 	"strconv"
@@ -25,7 +25,7 @@ type Survey struct {
 // Survey begins a snapshot of a process. The caller must close the result. If inspector is nil, Take uses proc(5)
 // alone, and takes time in proportion to the process's memory and to the descriptors of all other processes.
 func (h *Host) Survey(pid int, inspector *inspect.Inspector) *Survey {
-	mounts, _ := readMounts(pid) // Take reports the error
+	mounts, _ := h.readMounts(pid) // Take reports the error
 	return &Survey{host: h, inspector: inspector, own: ownConfinement(), mounts: mounts}
 }
 
@@ -38,13 +38,19 @@ func (v *Survey) Close() {
 
 // mountTable is what a snapshot needs of proc_pid_mountinfo(5).
 type mountTable struct {
-	file     *os.File // reports changes of the table; it keeps the mount namespace alive
+	file *os.File // reports changes of the table; it keeps the mount namespace alive
+	*mountFacts
+}
+
+// mountFacts is the constant result of parsing a mount table.
+type mountFacts struct {
+	text     string
 	roots    []string // the IDs of the mounts on /
 	cfs      map[uint64]bool
 	ownLocks map[uint64]bool
 }
 
-func readMounts(pid int) (*mountTable, error) {
+func (h *Host) readMounts(pid int) (*mountTable, error) {
 	// os.Open would add the file to the runtime's poller, which would consume the report of a change.
 	path := pathOf(pid, "mountinfo")
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -52,19 +58,29 @@ func readMounts(pid int) (*mountTable, error) {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	t := &mountTable{file: os.NewFile(uintptr(fd), path)}
-	text, err := io.ReadAll(t.file)
-	if err != nil {
+	buffer, done := h.buffer()
+	defer done()
+	text := bytes.NewBuffer(buffer[:0])
+	if _, err := text.ReadFrom(t.file); err != nil {
 		_ = t.file.Close()
 		return nil, err
 	}
-	all := proc.Mounts(string(text))
+	if t.mountFacts = h.lastMounts.Load(); t.mountFacts == nil || t.text != string(text.Bytes()) {
+		t.mountFacts = parseMounts(text.String())
+		h.lastMounts.Store(t.mountFacts)
+	}
+	return t, nil
+}
+
+func parseMounts(text string) *mountFacts {
+	t, all := &mountFacts{text: text}, proc.Mounts(text)
 	for _, m := range all {
 		if m.Dir == "/" {
 			t.roots = append(t.roots, m.ID)
 		}
 	}
 	t.cfs, t.ownLocks = devicesOf(all, isCFS), devicesOf(all, managesLocks)
-	return t, nil
+	return t
 }
 
 // current reports whether t is the table of a frozen process. It can be called once. The ID of a mount is unique among
@@ -83,7 +99,7 @@ func (s *Snapshot) findCFS() (err error) {
 	defer v.Close()
 	if v.mounts == nil || !v.mounts.current(s.p.PID) {
 		v.Close()
-		if v.mounts, err = readMounts(s.p.PID); err != nil {
+		if v.mounts, err = v.host.readMounts(s.p.PID); err != nil {
 			return err
 		}
 	}

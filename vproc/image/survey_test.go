@@ -149,19 +149,27 @@ func TestMountTableChanges(t *testing.T) {
 		if err := unshare(); err != nil {
 			return err
 		}
+		var host Host
 		for name, change := range map[string]func() error{
 			"nothing":   func() error { return nil },
 			"mount":     func() error { return unix.Mount("none", dir, "tmpfs", 0, "") },
 			"namespace": unshare,
 		} {
-			table, err := readMounts(unix.Gettid())
+			table, err := host.readMounts(unix.Gettid())
 			if err = errors.Join(err, change()); err != nil {
 				return err
 			}
 			if got := table.current(unix.Gettid()); got != (name == "nothing") {
 				t.Errorf("after a change of %s, current is %v", name, got)
 			}
-			_ = table.file.Close()
+			next, err := host.readMounts(unix.Gettid())
+			if err != nil {
+				return err
+			}
+			if reused := next.mountFacts == table.mountFacts; reused != (name == "nothing") {
+				t.Errorf("after a change of %s, reuse of the parsed table is %v", name, reused)
+			}
+			_, _ = table.file.Close(), next.file.Close()
 		}
 		return nil
 	}))

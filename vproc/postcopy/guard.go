@@ -83,8 +83,12 @@ func Guarded(tid int) bool {
 			return false
 		}
 		program := make([]bpf.RawInstruction, n)
-		_, _ = binary.Decode(code, binary.NativeEndian, program) // no filter is longer than code
-		instructions, _ := bpf.Disassemble(program)              // Run rejects unknown instructions
+		for i := range program { // binary.Decode would use reflection
+			b := code[i*instructionSize:]
+			program[i] = bpf.RawInstruction{Op: binary.NativeEndian.Uint16(b), Jt: b[2], Jf: b[3],
+				K: binary.NativeEndian.Uint32(b[4:])}
+		}
+		instructions, _ := bpf.Disassemble(program) // Run rejects unknown instructions
 		vm, err := bpf.NewVM(instructions)
 		if err != nil {
 			continue
