@@ -226,6 +226,7 @@ func (s *Server) Close() {
 }
 
 func (s *Server) serve(conn *net.UnixConn) {
+	sys.GrowStack()
 	peer, err := s.peerOf(conn)
 	if err != nil {
 		s.log.Warn("local connection", "op", "peer credentials", "err", err)

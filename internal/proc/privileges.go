@@ -32,13 +32,11 @@ func PrivilegesOf(pid int) (p Privileges, err error) {
 	if err != nil {
 		return p, fmt.Errorf("privileges of process %d: %w", pid, err)
 	}
-	dir := "/proc/" + strconv.Itoa(pid) + "/ns/"
-	var st unix.Stat_t
-	if err := unix.Stat(dir+"user", &st); err != nil && err != unix.ENOENT { // a kernel without them
-		return p, fmt.Errorf("user namespace of process %d: %w", pid, err)
+	if p.UserNS, err = UserNamespace(pid); err != nil {
+		return p, err
 	}
-	p.UserNS = st.Ino
-	if err := unix.Stat(dir+"net", &st); err != nil {
+	var st unix.Stat_t
+	if err := unix.Stat("/proc/"+strconv.Itoa(pid)+"/ns/net", &st); err != nil {
 		return p, fmt.Errorf("network namespace of process %d: %w", pid, err)
 	}
 	p.NetNS = st.Ino
@@ -47,6 +45,15 @@ func PrivilegesOf(pid int) (p Privileges, err error) {
 	}
 	p.Landlock = InLandlock(pid)
 	return p, nil
+}
+
+// UserNamespace returns Privileges.UserNS of a process.
+func UserNamespace(pid int) (uint64, error) {
+	var st unix.Stat_t
+	if err := unix.Stat("/proc/"+strconv.Itoa(pid)+"/ns/user", &st); err != nil && err != unix.ENOENT { // no support
+		return 0, fmt.Errorf("user namespace of process %d: %w", pid, err)
+	}
+	return st.Ino, nil
 }
 
 // Own is the privileges of this process. They are read once: a daemon keeps its own.

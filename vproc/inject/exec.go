@@ -1,6 +1,7 @@
 package inject
 
 import (
+	"bytes"
 	"cmp"
 	"os"
 
@@ -25,6 +26,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 		return b.Words(append(words, 0)...)
 	}
 	b.Call("execute "+path, unix.SYS_EXECVE, path, list(argv), list(env))
+	defer p.borrowStack(len(b.data))()
 	done := false
 	err := t.run(&b, func() (err error) {
 		if err = t.oneByOne(&b); err == nil {
@@ -38,6 +40,26 @@ func (p *Process) Exec(path string, argv, env []string) error {
 	}
 	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
 	return nil
+}
+
+// borrowStack makes the unused end of the main stack the memory for size bytes of arguments, which saves the two stops
+// of an mmap(2). It does so only after SeizeForExec, because a migration still reads the memory after Exec.
+func (p *Process) borrowStack(size int) (giveBack func()) {
+	const margin = 4096 // more than the red zone
+	start, _, found := p.area("[stack]")
+	if sp := p.Main().Registers.SP; !p.forExec || !found || p.room > 0 || size > margin ||
+		sp >= start && sp < start+2*margin {
+		return func() {}
+	}
+	was := make([]byte, size)
+	if _, err := p.Memory.ReadAt(was, int64(start)); err != nil || bytes.Count(was, []byte{0}) != size {
+		return func() {}
+	}
+	p.scratch, p.room = start, size
+	return func() {
+		p.scratch, p.room = 0, 0
+		_, _ = p.Memory.WriteAt(was, int64(start)) // it is closed after a successful Exec
+	}
 }
 
 // Reopen lets the program of Exec make calls, as if it had just been seized.

@@ -67,6 +67,29 @@ func TestBatch(t *testing.T) {
 	}
 }
 
+// After SeizeForExec, Exec maps no memory, and a failure leaves the stack as it was.
+func TestExecBorrowsStack(t *testing.T) {
+	pid, unharmed := cat(t)
+	testkit.Must(t, sys.OnThread(func() error {
+		p, err := SeizeForExec(t.Context(), pid)
+		if err != nil {
+			return err
+		}
+		start, _, _ := p.area("[stack]")
+		var before, after [256]byte
+		testkit.Must(t, p.Read(start, &before))
+		if err := p.Exec("/no/such", []string{"program"}, nil); !errors.Is(err, unix.ENOENT) {
+			t.Errorf("a missing program: %v", err)
+		}
+		testkit.Must(t, p.Read(start, &after))
+		if maps, _ := proc.File(pid, "maps"); string(maps) != string(p.Maps) || after != before {
+			t.Errorf("the stack ends in %q, and the mappings are\n%s", after, maps)
+		}
+		return p.Release()
+	}))
+	unharmed()
+}
+
 // The tracer ends before a call, within it, and after it.
 func TestTracerDies(t *testing.T) {
 	pid, unharmed := cat(t)

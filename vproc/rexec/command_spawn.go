@@ -113,7 +113,7 @@ func (a *spawnAttempt) withTrampoline(ctx context.Context, spec *proc.Spec,
 }
 
 func (a *spawnAttempt) withCallerPID(ctx context.Context, spec *proc.Spec) (int32, *os.File, error) {
-	a.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
+	defer a.runner.nodeLink.setPlacedSoon(spec.Place.PID)() // before the process can make a request
 	if inherit := image.InheritUndo(int(spec.Place.PID)); inherit != nil {
 		a.family.Undo = func(semop sys.Semop) error {
 			a.unrepeatable = true // the exit of this process applies the adjustments

@@ -50,8 +50,14 @@ func (n *nodeLink) connected() bool {
 	return n.conn != nil
 }
 
-// put queues a message. n.mu must be held.
+// put queues a message and wakes the writer. n.mu must be held.
 func (n *nodeLink) put(b []byte) {
+	n.enqueue(b)
+	poll.Wake(n.more)
+}
+
+// enqueue queues a message, which leaves with the next one. n.mu must be held.
+func (n *nodeLink) enqueue(b []byte) {
 	if n.conn == nil {
 		return
 	}
@@ -60,7 +66,6 @@ func (n *nodeLink) put(b []byte) {
 		return
 	}
 	n.queue = append(n.queue, b...)
-	poll.Wake(n.more)
 }
 
 // send sends a message to the node daemon. It does not block.
@@ -76,6 +81,18 @@ func (n *nodeLink) setPlaceholder(pid int32, is bool) {
 }
 
 func (n *nodeLink) setPlaced(pid int32, is bool) { n.update(protocol.MsgPlaced, n.placed, pid, is) }
+
+// setPlacedSoon is like setPlaced(pid, true) for a process that is about to be created. The message leaves with the
+// one about its placeholder, or at the latest when flush is called.
+func (n *nodeLink) setPlacedSoon(pid int32) (flush func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.placed[pid] {
+		n.placed[pid] = true
+		n.enqueue(protocol.PIDMessage(protocol.MsgPlaced, pid, true))
+	}
+	return func() { poll.Wake(n.more) }
+}
 
 func (n *nodeLink) setArriving(pid int32, is bool) {
 	n.update(protocol.MsgArriving, n.arriving, pid, is)
@@ -161,7 +178,9 @@ func (n *nodeLink) write(conn net.Conn, over <-chan struct{}) {
 		}
 		b := n.queue
 		n.queue = nil
-		n.mu.Unlock()
+		if n.mu.Unlock(); len(b) == 0 {
+			continue
+		}
 		_ = conn.SetWriteDeadline(time.Now().Add(controlTimeout))
 		if _, err := conn.Write(b); err != nil {
 			_ = conn.Close()

@@ -80,6 +80,7 @@ func (ch *callerHost) begin(j *journal, known [][]byte, conn net.Conn) *hostedCa
 	ch.byPID[j.PID] = h
 	ch.mu.Unlock()
 	ch.tasks.Go(func() {
+		sys.GrowStack()
 		if err := h.serve(conn); errors.Is(err, surrogate.ErrRefused) {
 			j.drop()
 		} else if err != nil {

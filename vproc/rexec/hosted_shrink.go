@@ -191,6 +191,7 @@ func (ch *callerHost) logRefusal(o *shrinkRequest, err error) {
 // shrinkAndTrace turns the caller into a surrogate, and traces it until it ends. If it sends a hostedCaller to begun,
 // that owns node. It must run on a thread of its own.
 func (ch *callerHost) shrinkAndTrace(o *shrinkRequest, node net.Conn, begun chan<- *hostedCaller) error {
+	sys.GrowStack()
 	p, streams, err := ch.freeze(o, node)
 	if err != nil {
 		return err
@@ -276,9 +277,9 @@ func (o *shrinkRequest) checkWaiting(node net.Conn) error {
 // its mount namespace, which the owner of a new user namespace could rearrange.
 func (o *shrinkRequest) unchanged() error {
 	status, _ := proc.File(int(o.Caller.PID), "status") // fails only if the process was killed
-	theirs, err := proc.PrivilegesOf(int(o.Caller.PID))
+	userNS, err := proc.UserNamespace(int(o.Caller.PID))
 	users := strings.Fields(string(proc.Field(status, "Uid")))
-	if err != nil || theirs.UserNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Caller.User.UID) {
+	if err != nil || userNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Caller.User.UID) {
 		return cmp.Or(err, errors.New("the caller's credentials have changed since its request"))
 	}
 	return nil

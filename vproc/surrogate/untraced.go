@@ -71,7 +71,8 @@ func (t *tracee) takeHandledSignal() {
 // HasOwnFilter reports whether a process has a seccomp filter besides the daemon's and that of the process space.
 // Without a tracer, such a filter may kill the surrogate for any call but pause(2).
 func HasOwnFilter(pid int) bool {
-	return statusNumber(pid, "Seccomp_filters") > statusNumber(os.Getpid(), "Seccomp_filters")+1
+	filters := statusNumber(pid, "Seccomp_filters")
+	return filters > 1 && filters > statusNumber(os.Getpid(), "Seccomp_filters")+1
 }
 
 // Tracer returns the ID of the thread that traces a process, or 0.
