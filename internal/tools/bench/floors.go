@@ -111,12 +111,16 @@ func sendFloor(ctx context.Context, kind string, c *tls.Conn) error {
 	switch kind {
 	case floorTrip:
 		message := make([]byte, messageSize)
-		for range floorTrips {
+		took := make([]time.Duration, floorTrips)
+		for i := range took {
 			began := time.Now()
 			if err := echo(c, message, message); err != nil {
 				return err
 			}
-			defer fmt.Println("floor", float64(time.Since(began))/float64(time.Microsecond))
+			took[i] = time.Since(began)
+		}
+		for _, d := range took {
+			fmt.Println("floor", float64(d)/float64(time.Microsecond))
 		}
 		return nil
 	case floorMemory:
