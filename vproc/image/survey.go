@@ -44,7 +44,7 @@ type mountTable struct {
 
 // mountFacts is the constant result of parsing a mount table.
 type mountFacts struct {
-	text     string
+	text     []byte
 	roots    []string // the IDs of the mounts on /
 	cfs      map[uint64]bool
 	ownLocks map[uint64]bool
@@ -65,15 +65,15 @@ func (h *Host) readMounts(pid int) (*mountTable, error) {
 		_ = t.file.Close()
 		return nil, err
 	}
-	if t.mountFacts = h.lastMounts.Load(); t.mountFacts == nil || t.text != string(text.Bytes()) {
-		t.mountFacts = parseMounts(text.String())
+	if t.mountFacts = h.lastMounts.Load(); t.mountFacts == nil || !bytes.Equal(t.text, text.Bytes()) {
+		t.mountFacts = parseMounts(bytes.Clone(text.Bytes()))
 		h.lastMounts.Store(t.mountFacts)
 	}
 	return t, nil
 }
 
-func parseMounts(text string) *mountFacts {
-	t, all := &mountFacts{text: text}, proc.Mounts(text)
+func parseMounts(text []byte) *mountFacts {
+	t, all := &mountFacts{text: text}, proc.Mounts(string(text))
 	for _, m := range all {
 		if m.Dir == "/" {
 			t.roots = append(t.roots, m.ID)
