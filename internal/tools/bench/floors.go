@@ -65,6 +65,7 @@ func floorTLS() (*tls.Config, error) {
 		return nil, err
 	}
 	c := plainTLS(m.TLS())
+	c.VerifyConnection = nil // the handshake is not measured
 	c.DynamicRecordSizingDisabled, c.SessionTicketsDisabled = true, true
 	return c, nil
 }
@@ -97,9 +98,7 @@ func runFloor(ctx context.Context, args []string) error {
 	c, err := l.Accept()
 	if err == nil {
 		batched := newBatchedConn(c)
-		secure := tls.Client(batched, config)
-		err = errors.Join(sendFloor(ctx, args[0], secure), secure.CloseWrite(), batched.Flush())
-		defer c.Close()
+		err = errors.Join(sendFloor(ctx, args[0], tls.Client(batched, config)), batched.Flush(), c.Close())
 	}
 	return errors.Join(err, far.Wait())
 }

@@ -30,7 +30,7 @@ const (
 	movesInLab, benchInLab = "/srv/moves", "/srv/bench"
 	// movesRounds is how often a figure takes turns with its floor, and movesTime how long one turn may take.
 	movesRounds = 3
-	movesTime   = 90 * time.Second
+	movesTime   = 40 * time.Second
 )
 
 // moveRow is a figure of the group "moves".
@@ -50,6 +50,7 @@ type moveFloor struct {
 
 func moveRows() []moveRow {
 	var (
+		start  = moveFloor{"floor: an empty Go program and /bin/true", []string{"start 0 33"}}
 		stop   = moveFloor{"floor: stop, read smaps, run 2 programs", []string{"stop 1 9"}}
 		fork   = moveFloor{"floor: the same and a fork", []string{"stop 1 9", "fork 10 9"}}
 		memory = moveFloor{"floor: TLS into new pages", []string{floorMemory}}
@@ -58,6 +59,7 @@ func moveRows() []moveRow {
 		tcp    = moveFloor{"floor: TCP relayed over TLS", []string{floorTCP}}
 	)
 	return []moveRow{
+		{"onnode 2 true", ms, "onnode 0 33", "onnode", 2.6, start, 0},
 		{"freeze, 1 MB", ms, "gap 1 9 post", "gap", 4.5, stop, 1},
 		{"freeze, 1 MB, 20,000 descriptors on the node", ms, "crowd 1 9 post", "gap", 4.5, stop, 0},
 		{"freeze, 1 MB, terminal, sockets and files", ms, "real 1 9 post", "gap", 0, stop, 0},
@@ -115,7 +117,8 @@ func (s *site) startMoves(ctx context.Context) (err error) {
 			return errors.Join(err, fmt.Errorf("add an IPv6 address to node %d: %s", n, out))
 		}
 	}
-	return errors.Join(s.install(ctx, movesProgram, movesInLab), s.install(ctx, s.self, benchInLab))
+	return errors.Join(s.install(ctx, movesProgram, movesInLab), s.install(ctx, s.self, benchInLab),
+		s.install(ctx, s.empty, "/srv/empty"))
 }
 
 // install copies a program into the root of the lab.

@@ -9,9 +9,8 @@ import (
 )
 
 const (
-	onnodeBudget = 2.6 // times its floor
-	oneByOne     = 6 * time.Second
-	many         = 5 * time.Second
+	oneByOne = 6 * time.Second
+	many     = 5 * time.Second
 
 	nodeBinary = "/sbin/ssi" // the program on a node
 	emptyPeer  = "fork+exec of an empty Go program"
@@ -22,8 +21,7 @@ const (
 func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 	onnode := []string{nodeBinary, "onnode", "2", "true"}
 	single := load{Parallel: 1, For: oneByOne, Max: 300}
-	whole := Result{Figure: "onnode 2 true, whole process", Unit: ms,
-		Budgets: []Budget{{Limit: onnodeBudget, Times: true}}}
+	whole := Result{Figure: "onnode 2 true, one after the other", Unit: ms}
 	client := Result{Figure: "the same by a running client", Unit: ms}
 
 	if err := s.timed(ctx, &whole, jobProcs, order{Load: single, Argv: onnode}); err != nil {
@@ -46,8 +44,7 @@ func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 		return peer(name, unit, got, err)
 	}
 	slow := load{Parallel: 1, For: oneByOne, Max: 40}
-	whole.Peers = []Peer{s.onnodeFloor(ctx, single),
-		bySSH("ssh, shared connection", ms, single, keepErr, sharedArgv("true")),
+	whole.Peers = []Peer{bySSH("ssh, shared connection", ms, single, keepErr, sharedArgv("true")),
 		bySSH("ssh between two netns", ms, slow, sshErr, sshArgv("true"))}
 	results := []Result{whole, client}
 	for _, parallel := range []int{2, 8} {
@@ -62,19 +59,6 @@ func measureOnnode(ctx context.Context, s *site) ([]Result, error) {
 	}
 	o := order{Load: load{Parallel: 8, For: many}, Argv: []string{"true"}, Node: 2}
 	return append(results, s.rate(ctx, "running client, 8 at a time", jobRexec, o)), nil
-}
-
-// onnodeFloor is the start of a Go program, which the caller is, and that of the command.
-func (s *site) onnodeFloor(ctx context.Context, l load) Peer {
-	floor := Peer{Name: "floor: an empty Go program and /bin/true"}
-	for _, program := range []string{s.empty, "/bin/true"} {
-		got, err := s.inNode(ctx, 1, jobProcs, order{Load: l, Argv: []string{program}})
-		if err != nil {
-			return Peer{Name: floor.Name, Error: err.Error()}
-		}
-		floor.Stats = floor.Stats.plus(got.stats(ms))
-	}
-	return floor
 }
 
 // rate is how often a job on node 1 gets something done in a second.

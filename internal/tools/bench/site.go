@@ -123,10 +123,12 @@ func (s *site) startLab(ctx context.Context, profile string, nodes int) error {
 		return err
 	}
 	s.say("starting a lab of %d nodes, profile %s", nodes, profile)
-	l, err := lab.Start(ctx, lab.Options{
-		Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes, Profile: profile, Binary: s.ssi,
-		Share: []string{shareDir}, Timeout: labPatience, CFS: s.cfs,
-	})
+	o := lab.Options{Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes, Profile: profile, Binary: s.ssi,
+		Timeout: labPatience, CFS: s.cfs}
+	if !s.cfs { // a lab cannot have both
+		o.Share = []string{shareDir}
+	}
+	l, err := lab.Start(ctx, o)
 	if err == nil {
 		s.lab = l
 	}

@@ -7,6 +7,7 @@
  *   real HOW   as gap, with a terminal, a TCP connection, a unix socket and two files
  *   crowd HOW  as gap, with a pipe to the parent, while another process has 20,000 descriptors
  *   page       they move themselves, and touch pages that have not come: "page", in µs
+ *   onnode     runs `onnode 2 /bin/true`: "onnode", in ms
  *   rfork      "rfork", in ms
  *   exec       starts a registered program on an overloaded node, until COUNT have run elsewhere: "exec", in ms
  *   node       is that program; its exit status is its node
@@ -17,6 +18,7 @@
  * These print "floor", and migrate nothing:
  *
  *   stop       as gap, but only stops a child, reads its smaps and runs a program for each node
+ *   start      runs /srv/empty and /bin/true, in ms
  *   fork       in ms
  *   fault      a page fault that another thread serves, in µs
  *   write      to descriptor 0, in MB/s; "read" discards its input and prints nothing
@@ -250,6 +252,16 @@ static void forks(void)
 	printf("%s %f\n", is("fork") ? "floor" : "rfork", (now() - began) * 1e3), await(child);
 }
 
+static void command(void)
+{
+	double began = now();
+	if (is("onnode"))
+		run((char *[]){"/sbin/ssi", "onnode", "2", "/bin/true", 0});
+	else
+		run((char *[]){"/srv/empty", 0}), run((char *[]){"/bin/true", 0});
+	printf("%s %f\n", is("onnode") ? what : "floor", (now() - began) * 1e3), usleep(3000);
+}
+
 static void shell(const char *script)
 {
 	if (system(script))
@@ -262,9 +274,11 @@ static void levelled(int count)
 	char *job[] = {"/srv/job", "node", "0", "1", 0};
 	shell("cp /srv/moves /srv/job && echo /srv/job >/cluster/etc/loadlevellist");
 	for (long i = 2 * sysconf(_SC_NPROCESSORS_ONLN); i > 0; i--)
-		if (!must(fork(), "fork"))
-			for (prctl(PR_SET_PDEATHSIG, SIGKILL), sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0});;)
+		if (!must(fork(), "fork")) {
+			prctl(PR_SET_PDEATHSIG, SIGKILL), close(1), close(2);
+			for (sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0});;)
 				;
+		}
 	for (int status; count > 0; usleep(3000)) {
 		pid_t pid;
 		double began = now();
@@ -350,6 +364,8 @@ int main(int argc, char **argv)
 			gap(argv[4]);
 		else if (is("rfork") || is("fork"))
 			forks();
+		else if (is("onnode") || is("start"))
+			command();
 		else if (is("fault"))
 			faults();
 		else if (is("warm"))
