@@ -3,21 +3,16 @@ package sys
 import (
 	"os"
 	"strconv"
-	"time"
 )
 
-// Arguments of CalmMonitor. The kernel's default is 50 µs.
-const (
-	// ShortSlack suits a daemon whose requests take microseconds.
-	ShortSlack = 300 * time.Microsecond
-	// LongSlack suits a daemon whose requests take milliseconds.
-	LongSlack = 2 * time.Millisecond
-)
+// monitorSlack is how much longer than it asks for the runtime's monitor may sleep, in nanoseconds; the kernel's
+// default is 50 µs.
+const monitorSlack = 300_000
 
-// CalmMonitor lets the monitor of the Go runtime (sysmon in runtime/proc.go) sleep longer by slack. While anything
-// runs, it wakes every 20 µs, which takes a fifth of the CPU time of a daemon that often runs briefly. In return, it
-// is late to notice a blocking system call that keeps other goroutines from running. See timerslack_ns in proc(5).
-func CalmMonitor(slack time.Duration) error {
+// CalmMonitor has the monitor of the Go runtime (sysmon in runtime/proc.go) look less often. While anything runs it
+// looks every 20 µs, which is a fifth of the processor time of a daemon that wakes for a moment, again and again. What
+// it finds late is a blocking system call that keeps others from running: after 0.3 ms. See timerslack_ns in proc(5).
+func CalmMonitor() error {
 	dir, err := os.Open("/proc/self/task")
 	if err != nil {
 		return err
@@ -27,5 +22,5 @@ func CalmMonitor(slack time.Duration) error {
 	if err != nil || len(threads) < 2 {
 		return err
 	}
-	return os.WriteFile("/proc/"+threads[1]+"/timerslack_ns", strconv.AppendInt(nil, slack.Nanoseconds(), 10), 0)
+	return os.WriteFile("/proc/"+threads[1]+"/timerslack_ns", strconv.AppendInt(nil, monitorSlack, 10), 0)
 }
