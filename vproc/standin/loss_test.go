@@ -1,7 +1,9 @@
 package standin
 
 import (
+	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -155,5 +157,24 @@ func TestNewProgram(t *testing.T) {
 		k.m.end(k.m.all[k.m.root])
 		testkit.Must(t, k.m.ensureRoot(t.Context()))
 		testkit.Must(t, k.m.name(k.m.all[40000]))
+	}
+}
+
+// deadSpawner is a spawn daemon that dies during a request.
+type deadSpawner struct{}
+
+func (deadSpawner) Spawn(context.Context, *proc.Spec, []*os.File) (int32, *os.File, error) {
+	return 0, nil, unix.ECONNRESET
+}
+
+// The death of the spawn daemon is no reason to give a command another PID.
+func TestSpawnDaemonDies(t *testing.T) {
+	k := start(t)
+	k.m.mu.Lock()
+	k.m.c.Spawn = deadSpawner{}
+	k.m.mu.Unlock()
+	_, err := k.try(shell(home(40001, 40001), "true"))
+	if !errors.Is(err, unix.ECONNRESET) || errors.As(err, new(*Unplaceable)) {
+		t.Errorf("got %#v, want the daemon's error", err)
 	}
 }

@@ -172,7 +172,7 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 	if err != nil {
 		var f *proc.Failure
 		var u *Unplaceable
-		if !errors.As(err, &f) && !errors.As(err, &u) {
+		if !errors.As(err, &f) && !errors.As(err, &u) && !errors.As(err, new(spawnError)) {
 			err = &Unplaceable{err}
 		}
 		if p != nil && !p.mirror {

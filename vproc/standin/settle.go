@@ -62,6 +62,11 @@ func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File) (*s
 	}
 }
 
+// spawnError is a failure of the spawn daemon. It says nothing about the identity, and another attempt may succeed.
+type spawnError struct{ error }
+
+func (e spawnError) Unwrap() error { return e.error }
+
 // ensureRoot starts the root if there is none.
 func (m *Maker) ensureRoot(ctx context.Context) error {
 	if m.living(m.root) != nil {
@@ -77,7 +82,7 @@ func (m *Maker) ensureRoot(ctx context.Context) error {
 	spec := &proc.Spec{Argv: []string{proc.StandIn}, Path: proc.DescriptorPath(2), Dir: "/", Umask: 0o77}
 	pid, pidfd, err := m.c.Spawn.Spawn(ctx, spec, []*os.File{m.memory, m.toUs, program})
 	if err != nil {
-		return err
+		return spawnError{err}
 	}
 	defer func() { _ = pidfd.Close() }()
 	own, err := unix.FcntlInt(pidfd.Fd(), unix.F_DUPFD_CLOEXEC, 0)
