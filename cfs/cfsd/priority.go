@@ -17,7 +17,7 @@ import (
 const niceValue = -10
 
 // raisePriority gives all threads niceValue, which new threads inherit. The kernel also schedules by sessions
-// (autogroup in sched(7)), so the daemon leaves that of the other daemons and gives its own the same value.
+// (autogroup in sched(7)). PID 1 starts each daemon in a session of its own, which gets the same value.
 func raisePriority() error {
 	for done, again := map[int]bool{}, true; again; {
 		tids, err := proc.Numbers("/proc/self/task")
@@ -34,9 +34,6 @@ func raisePriority() error {
 				return fmt.Errorf("setpriority: %w", err)
 			}
 		}
-	}
-	if _, err := unix.Setsid(); err != nil {
-		return fmt.Errorf("setsid: %w", err)
 	}
 	err := os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(niceValue)), 0)
 	if errors.Is(err, fs.ErrNotExist) { // the kernel has no autogroups
