@@ -28,6 +28,8 @@ APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -
 APT += postgresql redis-server
 # Other file systems below CFS, 32-bit programs, firewalls and host keys.
 APT += xfsprogs btrfs-progs gcc-multilib nftables openssh-client
+# The mount helper of libfuse, which must not handle CFS.
+APT += fuse3
 
 # Unlisted aliases: test-NAME is `make test-all AREA=NAME`.
 TEST_ALIASES := $(addprefix test-,faults vm generic ceph gfs2 dlm cfs-suites cfs-huge ipc packages packages-vm mirror)
@@ -177,7 +179,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 		ln -sfn ssi.fish $(DESTDIR)$(SHARE)/fish/vendor_completions.d/$$name.fish; done
 	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json docs/alerts.yml docs/web.png $(DESTDIR)$(SHARE)/doc/ssi/
 	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
-	chmod 0755 $(DESTDIR)/usr/sbin/umount.fuse.cfs
+	chmod 0755 $(DESTDIR)/usr/sbin/{mount,umount}.fuse.cfs
 	install -D -m 0644 libcluster/cluster.h $(DESTDIR)$(PREFIX)/include/cluster.h
 	install -D -m 0644 packaging/ssi.service $(DESTDIR)$(PREFIX)/lib/systemd/system/ssi.service
 	install -d $(DESTDIR)/etc/ssi/nodeup.d $(DESTDIR)/etc/ssi/nodedown.d

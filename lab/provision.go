@@ -29,6 +29,8 @@ func (m *machine) firstCommands() [][]string {
 	}
 	if m.s.opts.Services && (!m.s.opts.oneRoot() || m.n == 1) {
 		list = append(list, []string{"/sbin/ssi", "install", "--hooks"})
+	} else if m.s.opts.CFS && m.n == 1 {
+		list = append(list, []string{"/sbin/ssi", "install", "--mount-helpers"})
 	}
 	if m.n == 1 {
 		found := []string{

@@ -50,7 +50,7 @@ type FoundOptions struct{ Name, Addr string }
 func Command(env Env) *cobra.Command {
 	var o Options
 	var founding FoundOptions
-	var noCluster, hooks bool
+	var noCluster, hooks, mountHelpers bool
 	var man, binary, storage string
 	var servers []int
 	cmd := &cobra.Command{
@@ -90,6 +90,9 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := checkRoot(env, &o.Root); err != nil {
 				return err
+			}
+			if mountHelpers {
+				return copyFiles(env.Files, helperDir, o.Root)
 			}
 			if hooks {
 				return installHooks(cmd.Context(), env, o.Root)
@@ -145,6 +148,8 @@ that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`
 	f.IntSliceVar(&servers, "servers", nil, "the `NODES` that serve the root, in order of preference (default 1,2)")
 	f.BoolVar(&noCluster, "no-cluster", false, "do not create a cluster; run cluster init or cluster join later")
 	f.BoolVar(&hooks, "hooks", false, "write only the files for PAM, login shells, apt and /etc/init.d")
+	f.BoolVar(&mountHelpers, "mount-helpers", false, "write only the helpers of mount(8) and umount(8), for a lab")
+	f.Lookup("mount-helpers").Hidden = true
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
 	f.StringVar(&founding.Addr, "addr", "",
 		"`HOST[:PORT]` where other nodes reach this one (default: the address of the default route, port 1985)")

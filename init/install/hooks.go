@@ -10,18 +10,30 @@ import (
 	"path/filepath"
 )
 
+// helperDir is the directory of Env.Files that has the helpers of mount(8) and umount(8).
+const helperDir = "usr/sbin"
+
 // installHooks writes Env.Files into the system in root, and has its PAM use them.
 func installHooks(ctx context.Context, env Env, root string) error {
+	if err := copyFiles(env.Files, ".", root); err != nil {
+		return err
+	}
+	enablePAM(ctx, env, root)
+	return nil
+}
+
+// copyFiles writes the files below dir to the same paths below root.
+func copyFiles(files fs.FS, dir, root string) error {
 	to, err := os.OpenRoot(root)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = to.Close() }()
-	if err := fs.WalkDir(env.Files, ".", func(name string, e fs.DirEntry, err error) error {
+	if err := fs.WalkDir(files, dir, func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
-		content, err := fs.ReadFile(env.Files, name)
+		content, err := fs.ReadFile(files, name)
 		if err != nil {
 			return err
 		}
@@ -32,13 +44,12 @@ func installHooks(ctx context.Context, env Env, root string) error {
 	}); err != nil {
 		return fmt.Errorf("install into %s: %w", root, err)
 	}
-	enablePAM(ctx, env, root)
 	return nil
 }
 
 // hookMode returns the permissions of a file of Env.Files, which does not record them.
 func hookMode(name string) fs.FileMode {
-	if path.Dir(name) == "usr/sbin" {
+	if path.Dir(name) == helperDir {
 		return 0o755
 	}
 	return 0o644

@@ -58,6 +58,7 @@ cd /run; sort 2 3; for n in $(grep -l ssi: 2 3) $(grep -L ssi: 2 3); do onnode $
 			"^exit 0\nexit 2\nssi: /srv/a: .*already shares.*\n$")
 	})
 	c.Subtest("read-only", func(c *harness.Cluster) {
+		c.Script(2, "test -x /sbin/mount.fuse") // it must not get the remount
 		c.Expect(nil, tried+"onnode 2 mount /dev/a /srv/a; try onnode 2 mount -o remount,ro /srv/a; onnode 2 umount /srv/a",
 			"^ssi: /srv/a: only this node.*\nexit 0\n$")
 	})
