@@ -7,12 +7,18 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// nearTime is how long, in milliseconds, a reader or writer waits in the kernel.
-const nearTime = 1
+const (
+	// nearTime is how long a reader or writer waits in the kernel.
+	nearTime = time.Millisecond
+	// gatherTime is how long a reader waits for the next part of a bulk transfer before it sends what it has. Each send
+	// wakes the other node, which costs more than copying the contents of a pipe.
+	gatherTime = 300 * time.Microsecond
+)
 
 // file is a descriptor that goroutines wait for, one to read and one to write.
 //
@@ -66,14 +72,13 @@ func (f *file) read(try func(fd int) error) error {
 // transfer attempts until it does not have to wait for an event. who is 0 for the reader and 1 for the writer.
 func (f *file) transfer(who int, event int16, try func(fd int) error) error {
 	again, err := f.attempt(try)
-	if again && f.near.CompareAndSwap(false, true) {
+	if again && !f.near.Load() {
 		if f.polled[who] { // this thread was the poller's, which needs another one
 			f.polled[who] = false
 			runtime.Gosched()
 		}
-		ready := []unix.PollFd{{Fd: int32(f.fd), Events: event}}
-		f.use(func(int) { _, _ = unix.Poll(ready, nearTime) })
-		if f.near.Store(false); ready[0].Revents != 0 {
+		ready := false
+		if f.use(func(fd int) { ready = f.ready(fd, event, nearTime) }); ready {
 			again, err = f.attempt(try)
 		}
 	}
@@ -82,6 +87,17 @@ func (f *file) transfer(who int, event int16, try func(fd int) error) error {
 		return f.await(who, uint32(event), try)
 	}
 	return err
+}
+
+// ready waits in the kernel for an event, unless another goroutine does. It reports whether there is one.
+func (f *file) ready(fd int, event int16, limit time.Duration) bool {
+	if !f.near.CompareAndSwap(false, true) {
+		return false
+	}
+	defer f.near.Store(false)
+	timeout := unix.NsecToTimespec(limit.Nanoseconds())
+	n, _ := unix.Ppoll([]unix.PollFd{{Fd: int32(fd), Events: event}}, &timeout, nil) // the caller then waits otherwise
+	return n > 0
 }
 
 // watch is read for who waits only for a hang-up or an error.

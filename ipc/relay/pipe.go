@@ -61,12 +61,8 @@ func (p *pipe) produce() error {
 		})
 	}
 	if p.link.resumable {
-		var data []byte
-		var err error
-		if !p.use(func(fd int) { data, err = p.link.journal.Unlogged(fd) }) {
-			data, err = p.link.journal.Unlogged(-1)
-		}
-		if len(data) > 0 {
+		data, err := p.link.journal.Unlogged()
+		if err == nil && len(data) > 0 {
 			err = p.link.sendData(data, nil)
 		}
 		if err != nil {
@@ -140,17 +136,18 @@ func (p *pipe) log() error {
 		}
 	}()
 	return p.read(func(fd int) error {
-		for waiting := min(sys.Unread(fd), chunk); size == 0 || size < waiting; {
+		for more := true; more; {
 			data, err := p.link.journal.ReadPipe(fd, headerSize)
 			if len(data) == 0 && size > 0 {
 				break
-			} else if len(data) == 0 {
+			} else if len(data) == 0 || err != nil {
 				return cmp.Or(err, io.EOF)
 			}
 			if err := p.link.journal.Append(false, appendHeader(nil, frameData, len(data)), data); err != nil {
 				return err
 			}
 			size += headerSize + len(data)
+			more = size < chunk && (size >= bulkSize && p.ready(fd, unix.POLLIN, gatherTime) || sys.Unread(fd) > 0)
 		}
 		return nil
 	})

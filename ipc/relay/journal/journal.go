@@ -36,8 +36,9 @@ type header struct {
 	writes      writeResults
 	datagrams   datagrams
 	packets     bool  // see AddStage
-	spliceAt    int64 // see fill; it changes only between reads
+	spliceAt    int64 // where a read from a pipe begins, from the start of the buffer; it changes only between reads
 	movement    movement
+	staged      int64 // what the staging pipe held at the start of the current read, if that is by read(2)
 }
 
 // versions is a value that changes in one store.

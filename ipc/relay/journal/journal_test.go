@@ -15,7 +15,6 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
-	"ssi/internal/usock"
 )
 
 // copierEnv makes the test binary a process that copies between the ends of two inherited journals.
@@ -77,7 +76,7 @@ func copyForever(t *testing.T, pipe bool) {
 	m, _ := from.Received()
 	var err error
 	if pipe {
-		m.Data, err = from.Unlogged(source)
+		m.Data, err = from.Unlogged()
 		testkit.Must(t, err)
 	}
 	testkit.Must(t, from.Append(false, m.Data))
@@ -163,21 +162,29 @@ func TestTrim(t *testing.T) {
 	}
 }
 
-// A daemon can be killed in the middle of a pipe's buffer, which may be an atomic write.
+// A daemon can be killed at any point of a large read, and its successor while it completes that read.
 func TestTornReadIsCompleted(t *testing.T) {
-	j := create(t)
-	ends, err := sys.Pipe(align)
-	testkit.Must(t, errors.Join(err, j.AddStage(true, false)))
-	defer usock.CloseAll(ends[:])
 	sent := make([]byte, align)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(sent)
-	_, err = unix.Write(ends[1], sent)
-	testkit.Must(t, err)
-	_, err = j.fill(ends[0], len(j.buffer)+4, 2*sys.PipeBuffer-4)
-	testkit.Must(t, err)
-	j.Trim()
-	if got, err := j.Unlogged(ends[0]); err != nil || !bytes.Equal(got, sent[:2*sys.PipeBuffer]) {
-		t.Errorf("got %d bytes and error %v; want two whole buffers", len(got), err)
+	for _, copied := range []int{-1, 0, 2 * sys.PipeBuffer, align} {
+		j := create(t)
+		testkit.Must(t, errors.Join(j.AddStage(true, false), j.resizeStage(align)))
+		_, err := unix.Write(j.stage[1], sent)
+		if testkit.Must(t, err); copied >= 0 {
+			j.head.spliceAt, j.head.staged = int64(len(j.buffer)+4), align
+			j.setReading(true)
+			_, err = unix.Read(j.stage[0], j.spliced()[:copied])
+			testkit.Must(t, err)
+		}
+		for range 2 {
+			j.Trim()
+			if got, err := j.Unlogged(); err != nil || !bytes.Equal(got, sent) {
+				t.Errorf("after %d bytes: got %d bytes and error %v; want all", copied, len(got), err)
+			}
+		}
+		if size, _ := unix.FcntlInt(uintptr(j.stage[0]), unix.F_GETPIPE_SZ, 0); size != os.Getpagesize() {
+			t.Errorf("after %d bytes: the staging pipe holds %d bytes; want one buffer", copied, size)
+		}
 	}
 }
 

@@ -109,17 +109,54 @@ func (j *Journal) ReadPipe(fd, header int) ([]byte, error) {
 			}
 			pipe = j.stage[0]
 		case len(b) > sys.PipeBuffer && at+len(b) <= len(j.log):
-			return j.fill(pipe, len(j.buffer)+at, len(b))
+			if j.resizeStage(len(b)) == nil {
+				n, err := j.readStaged(pipe, len(j.buffer)+at, len(b))
+				return n, cmp.Or(j.resizeStage(sys.PipeBuffer), err)
+			}
 		}
-		return j.fill(pipe, 0, len(b))
+		return j.fill(pipe, len(b))
 	}, fd, j.buffer)
 	return j.spliced()[:n], err
 }
 
-// fill reads from a pipe to an offset from the start of the buffer. SIGKILL interrupts that only at a page boundary of
-// the file, which splits no atomic write if the offset is 0.
-func (j *Journal) fill(pipe, at, size int) (int, error) {
-	j.head.spliceAt = int64(at)
+// resizeStage sets the capacity of the empty staging pipe. Between reads, it is a sys.Sluice of one buffer.
+func (j *Journal) resizeStage(size int) error {
+	_, err := unix.FcntlInt(uintptr(j.stage[0]), unix.F_SETPIPE_SZ, size)
+	return err
+}
+
+// readStaged reads from a pipe, through the staging pipe, to an offset from the start of the buffer. For many pages,
+// read(2) into the mapping takes half the time of splice(2) into the file.
+func (j *Journal) readStaged(pipe, at, size int) (int, error) {
+	staged, err := splice(pipe, j.stage[1], nil, size)
+	if staged == 0 {
+		return 0, err
+	}
+	j.head.spliceAt, j.head.staged = int64(at), int64(staged)
+	j.setReading(true)
+	if n, _ := sys.Read(j.stage[0], j.spliced()[:staged]); n == staged {
+		return n, nil
+	}
+	return j.finishRead()
+}
+
+// finishRead adds the contents of the staging pipe to the current read, and returns the size of that.
+func (j *Journal) finishRead() (n int, err error) {
+	start, left := align+j.head.spliceAt, sys.Unread(j.stage[0])
+	if j.head.staged > 0 { // read(2) removes from the pipe only what it has copied
+		j.head.reads.spliced = start + j.head.staged - int64(left)
+		j.head.staged = 0
+	}
+	for ; left > 0 && err == nil; left -= n {
+		n, err = splice(j.stage[0], j.fd(), &j.head.reads.spliced, left)
+	}
+	return int(j.head.reads.spliced - start), err
+}
+
+// fill reads from a pipe to the buffer. SIGKILL interrupts that only at a page boundary of the file, which splits no
+// atomic write.
+func (j *Journal) fill(pipe, size int) (int, error) {
+	j.head.spliceAt, j.head.staged = 0, 0
 	j.setReading(true)
 	n, err := splice(pipe, j.fd(), &j.head.reads.spliced, size)
 	if n == 0 {
@@ -128,23 +165,20 @@ func (j *Journal) fill(pipe, at, size int) (int, error) {
 	return n, err
 }
 
-// spliced returns the memory to which fill has read last.
+// spliced returns the memory of the last read from a pipe.
 func (j *Journal) spliced() []byte { return j.mem[align+j.head.spliceAt:] }
 
 // Unlogged returns the data that the previous daemon took from its pipe but did not append. It counts as a read.
-func (j *Journal) Unlogged(fd int) ([]byte, error) {
-	size := func() int { return int(j.head.reads.spliced - align - j.head.spliceAt) }
-	if j.outbound().reading && size() > 0 {
-		if torn := size() % sys.PipeBuffer; torn > 0 && j.head.spliceAt > 0 { // such a read takes only full buffers
-			_, _ = splice(fd, j.fd(), &j.head.reads.spliced, sys.PipeBuffer-torn) // another reader may have the rest
-		}
-		return j.spliced()[:size()], nil
+func (j *Journal) Unlogged() ([]byte, error) {
+	if !j.outbound().reading {
+		j.head.spliceAt, j.head.staged = 0, 0
+		j.setReading(true)
 	}
-	if j.setReading(false); sys.Unread(j.stage[0]) == 0 {
-		return nil, nil
+	n, err := j.finishRead()
+	if n == 0 {
+		j.setReading(false)
 	}
-	n, err := j.fill(j.stage[0], 0, len(j.buffer))
-	return j.buffer[:n], err
+	return j.spliced()[:n], cmp.Or(err, j.resizeStage(sys.PipeBuffer))
 }
 
 // Append adds frames to the log, and completes the last read. last says that no frame follows.
