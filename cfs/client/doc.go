@@ -86,8 +86,8 @@
 // a mount's goroutine must block, a new goroutine replaces it. Further goroutines notify the kernel: one per file
 // being revoked or purged, per write-back inode being written, and per directory with stale dentries or an ending
 // turn. One replays inotify events, one polls for killed programs, one waits for a pause in the changes, one drops old
-// contents, and two look for futex waiters. Client.mu guards all state and is released only to wait. No blocking
-// operation runs under it.
+// contents, one shrinks the log, and two look for futex waiters. Client.mu guards all state and is released only to
+// wait. No blocking operation runs under it.
 //
 // # Limits
 //

@@ -27,7 +27,7 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		}
 	}
 	e := reply.Errno
-	if e == 0 && reply.Count > 0 && reply.Count < uint64(len(ch.request().Data)) {
+	if e == 0 && reply.Count > 0 && reply.Count < uint64(ch.size) {
 		e = unix.ENOSPC
 	}
 	if e != 0 && !ch.awaited {
@@ -38,7 +38,7 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
 		case i >= 0 && n.pending == 0:
 			c.applyReplyAttr(n, &reply.Entries[i].Attr)
-		case i < 0 && reply.Errno == 0 && removedDir(ch.request()) == n.handle:
+		case i < 0 && reply.Errno == 0 && rpc.Type(n.handle) == unix.S_IFDIR && removedDir(ch.request()) == n.handle:
 			c.markGone(n) // the server could not retain the removed directory
 		}
 	}

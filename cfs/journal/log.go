@@ -161,9 +161,12 @@ func (l *Log) Used() int {
 // Size is the bytes of the ring.
 func (l *Log) Size() int { return len(l.mem.body) }
 
+// Grown reports whether the log has more memory than Shrink leaves.
+func (l *Log) Grown() bool { return l.touched > keptWarm }
+
 // Shrink gives back the memory of an empty log, but for its first MiB. It does nothing to one that has records.
 func (l *Log) Shrink() {
-	if l.Used() == 0 && l.touched > keptWarm {
+	if l.Used() == 0 && l.Grown() {
 		l.mem.free(keptWarm, l.Size())
 		l.touched = keptWarm
 	}

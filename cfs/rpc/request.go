@@ -69,7 +69,8 @@ const (
 	Report   // Data, an api.CFSServer in JSON
 	Who      // Name (a path): Data, a list of api.CFSUser in JSON
 
-	// The changes need write tokens of all files that they name. Their answers have an entry for each of these.
+	// The changes need write tokens of all files that they name. Their answers have an entry for each of these,
+	// which an Acknowledged change may lack if the next request changes that file too.
 	// Those of a single inode have Parent and ToName, where the client has last seen it, for who watches there.
 
 	Write       // File, Offset, Data, Time, UID: Count

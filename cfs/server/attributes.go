@@ -74,7 +74,11 @@ func setTimes(fd int, atime, mtime time.Time) error {
 }
 
 // touch gives a file the mtime that its client has told its programs. One that is append-only keeps the server's.
-func touch(fd int, mtime time.Time) { _ = setTimes(fd, time.Time{}, mtime) }
+func touch(fd int, mtime time.Time) {
+	if !mtime.IsZero() {
+		_ = setTimes(fd, time.Time{}, mtime)
+	}
+}
 
 func (f *file) chmod(mode uint32) error {
 	if opens(f.handle) {

@@ -22,13 +22,16 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		return errReplaced
 	}
 	var reply rpc.Reply
-	m, news := &l.mark, false
+	m, news, next := &l.mark, false, l.Preview()
 	if r.Tag <= m.Applied {
 		if r.Tag > l.done {
 			s.redo(l, r)
 		}
 		reply.Count, reply.Errno = m.repeat(r)
 	} else {
+		if r.Op == rpc.Write && next.Op == rpc.Write && next.Changes(r.File) {
+			r.Time = time.Time{} // the next write sets the mtime
+		}
 		count, err := s.apply(l, r)
 		reply.Count = count
 		if err != nil {
@@ -49,6 +52,9 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		s.writeMark(l.session)
 	}
 	for _, h := range r.Files() {
+		if news && isSuperseded(r, h, next) {
+			continue
+		}
 		if e, err := s.describe(h, nil); err == nil {
 			reply.Entries = append(reply.Entries, e)
 		}
@@ -59,6 +65,13 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		s.announce(l, r, reply.Entries)
 	}
 	return nil
+}
+
+// isSuperseded reports whether the answer to a successful change needs no entry for one of its files. A client takes
+// the attributes only from the answer to its last change of a file, unless it waits for the answer.
+func isSuperseded(r *rpc.Request, h rpc.Handle, next rpc.Preview) bool {
+	mayRemove := (r.Op == rpc.Unlink || r.Op == rpc.Rename) && h != r.Dir
+	return r.Use == rpc.Acknowledged && !mayRemove && next.Changes(h)
 }
 
 // redo is for a change that the mark counts, after a power cut: the disk has its names, but perhaps not its data. What

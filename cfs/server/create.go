@@ -40,8 +40,12 @@ func (s *Server) takeSpare(l *link, dir *file, r *rpc.Request) error {
 	case err != nil || spare.File != r.File:
 		return unix.ESTALE
 	}
-	err = s.files.with(r.File, true, func(f *file) error { return f.initialize(r, spare.Attr, r.Mode) })
-	if err == nil && r.Name == "" {
+	f, err := s.files.getNamed(r.File, l.dir, r.ToName)
+	if err != nil {
+		return err
+	}
+	defer s.files.put(f)
+	if err = f.initialize(r, spare.Attr, r.Mode); err == nil && r.Name == "" {
 		err = s.orphan(l.dir, r.ToName, r.File)
 	} else if err == nil {
 		err = unix.Renameat2(l.dir, r.ToName, dir.fd, r.Name, unix.RENAME_NOREPLACE)

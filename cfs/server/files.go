@@ -112,22 +112,40 @@ func (t *files) get(h rpc.Handle, write bool) (*file, error) {
 	}
 	t.mu.Unlock()
 	f, err := t.openHandle(h, write)
-	if err != nil {
+	if err == nil {
+		t.add(f)
+	}
+	return f, err
+}
+
+// getNamed is get for writing, but faster. The name in dir must lead to h, which is a regular file or a directory.
+func (t *files) getNamed(h rpc.Handle, dir int, name string) (*file, error) {
+	f, flags := &file{handle: h, writable: rpc.Type(h) == unix.S_IFREG}, unix.O_RDONLY
+	if f.writable {
+		flags = unix.O_RDWR
+	}
+	var err error
+	if f.fd, err = unix.Openat(dir, name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0); err != nil {
 		return nil, err
 	}
+	t.add(f)
+	return f, nil
+}
+
+// add puts a new file into the table. It has one more user, who calls put.
+func (t *files) add(f *file) {
 	f.users, f.recent = 2, true
 	t.mu.Lock()
-	old := t.open[h]
+	old := t.open[f.handle]
 	if old == nil && len(t.open) >= maxOpen {
 		for _, old = range t.open { // any
 			break
 		}
 		delete(t.open, old.handle)
 	}
-	t.open[h] = f
+	t.open[f.handle] = f
 	t.mu.Unlock()
 	t.put(old)
-	return f, nil
 }
 
 // openHandle opens a file that is not in the table.
