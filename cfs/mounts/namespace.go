@@ -54,7 +54,7 @@ func (ns *Namespace) OpenProc(ctx context.Context, name string) (f *os.File, err
 // OpenTable opens the namespace's mount table. The caller closes it.
 func (ns *Namespace) OpenTable(ctx context.Context) (Table, error) {
 	f, err := ns.OpenProc(ctx, "mountinfo")
-	return Table{f}, err
+	return Table{f, new(parsedTable)}, err
 }
 
 // Mounts returns the current mounts of the namespace.

@@ -1,6 +1,7 @@
 package mounts
 
 import (
+	"bytes"
 	"io"
 	"os"
 	"slices"
@@ -12,15 +13,31 @@ import (
 )
 
 // Table is an open mountinfo file.
-type Table struct{ *os.File }
+type Table struct {
+	*os.File
+	last *parsedTable
+}
 
-// Mounts returns the current mounts.
+// parsedTable is the result of the last read. Parsing an unchanged table was most of an idle node daemon's garbage.
+type parsedTable struct {
+	buffer bytes.Buffer
+	text   string
+	mounts []proc.Mount
+}
+
+// Mounts returns the current mounts. The caller must not change their options. Calls must not overlap.
 func (t Table) Mounts() ([]proc.Mount, error) {
 	if _, err := t.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
-	b, err := io.ReadAll(t)
-	return proc.Mounts(string(b)), err
+	p := t.last
+	p.buffer.Reset()
+	_, err := p.buffer.ReadFrom(t.File)
+	if string(p.buffer.Bytes()) != p.text {
+		p.text = p.buffer.String()
+		p.mounts = proc.Mounts(p.text)
+	}
+	return slices.Clone(p.mounts), err
 }
 
 // Root returns the mount that is visible at /.

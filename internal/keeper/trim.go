@@ -7,7 +7,7 @@ import (
 
 const (
 	// A daemon is idle after idleBeats heartbeats between which it allocated less than idleBytes each.
-	idleBeats, idleBytes = 4, 512 << 10
+	idleBeats, idleBytes = 4, 1 << 20
 	// minGarbage is the least allocation in bytes that is worth a collection.
 	minGarbage = 2 << 20
 )
