@@ -36,6 +36,7 @@ type command struct {
 	runner *commandRunner
 	from   id.Node // the caller's node; 0: this one
 	conn   link
+	first  *corkedConn // may be nil
 	req    *protocol.Request
 	io     *stdio.CommandIO
 	p      *process
@@ -111,6 +112,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		c.p.group = c.identity.Group
 		c.write(protocol.Frame(protocol.KindPlaced))
 	}
+	c.first.uncork()
 	c.runner.procs.attach(c.p)
 	return nil
 }
@@ -295,6 +297,7 @@ func (c *command) watch() {
 		return
 	}
 	c.io.EndTTY()
+	c.first.cork()
 	if !c.exitSent.Load() { // by the previous rexecd
 		c.sendExit(ws)
 	}
@@ -322,8 +325,13 @@ const resultTimeout = 20 * time.Second
 
 // awaitOutputs sends KindClosed when all outputs are closed.
 func (c *command) awaitOutputs() {
-	if c.await(c.io.OutputsClosed()) { // processes may hold a terminal until the caller closes
+	closed := poll.Closed(c.io.OutputsClosed())
+	if !closed {
+		c.first.uncork()
+	}
+	if closed || c.await(c.io.OutputsClosed()) { // processes may hold a terminal until the caller closes
 		c.write(protocol.Frame(protocol.KindClosed))
+		c.first.uncork()
 		if _, resumable := c.conn.(resumableLink); !resumable {
 			_ = c.conn.SetReadDeadline(time.Now().Add(resultTimeout))
 		}

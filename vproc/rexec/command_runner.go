@@ -83,6 +83,7 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 		c.locks.abandon()
 		c.exitSent.Store(true)
 		c.write(f.Frame())
+		c.first.uncork()
 		c.awaitClose()
 		return
 	}

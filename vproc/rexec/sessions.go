@@ -62,8 +62,10 @@ func (st *sessionTable) bind(c *command, conn net.Conn, beforeReply func()) bool
 		c.attachMu.Lock()
 		defer c.attachMu.Unlock()
 		beforeReply()
-		_, _ = conn.Write(c.openedFrame(0))
-		_ = c.conn.(resumableLink).Attach(conn, 0)
+		c.first = &corkedConn{Conn: conn}
+		c.first.cork() // until the command has started
+		_, _ = c.first.Write(c.openedFrame(0))
+		_ = c.conn.(resumableLink).Attach(c.first, 0)
 		return true
 	case lifecycle.Repeat:
 		if f := st.resume(c.from, protocol.ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
