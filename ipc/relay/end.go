@@ -15,8 +15,8 @@ import (
 const (
 	// nearTime is how long a reader or writer waits in the kernel.
 	nearTime = time.Millisecond
-	// gatherTime is how long a reader waits for the next part of a bulk transfer before it sends what it has. Each send
-	// wakes the other node, which costs more than copying the contents of a pipe.
+	// gatherTime is how long a reader waits for the next part of a bulk transfer before it sends what it has.
+	// Each send wakes the other node, which costs more than copying the contents of a pipe.
 	gatherTime = 300 * time.Microsecond
 )
 
