@@ -29,7 +29,7 @@ func (m *machine) firstCommands() [][]string {
 	}
 	if m.s.opts.Services && (!m.s.opts.oneRoot() || m.n == 1) {
 		list = append(list, []string{"/sbin/ssi", "install", "--hooks"})
-	} else if m.s.opts.CFS && m.n == 1 {
+	} else if m.s.opts.CFS && m.n == 1 && m.s.opts.Former == m.s.opts.Binary { // releases have no such flag
 		list = append(list, []string{"/sbin/ssi", "install", "--mount-helpers"})
 	}
 	if m.n == 1 {
