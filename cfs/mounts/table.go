@@ -33,8 +33,8 @@ func (t Table) Mounts() ([]proc.Mount, error) {
 	p := t.last
 	p.buffer.Reset()
 	_, err := p.buffer.ReadFrom(t.File)
-	if string(p.buffer.Bytes()) != p.text {
-		p.text = p.buffer.String()
+	if text := p.buffer.Bytes(); string(text) != p.text { // the comparison makes no copy
+		p.text = string(text)
 		p.mounts = proc.Mounts(p.text)
 	}
 	return slices.Clone(p.mounts), err
