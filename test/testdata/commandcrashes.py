@@ -160,15 +160,16 @@ def unplaced():
 def signals(limit=1000):
     """The command counts real-time signals. With a low limit, rexecd has to hold some of them."""
     command = start(f"""exec prlimit --sigpending={limit} /usr/bin/python3 -Suc 'from _signal import *
-pthread_sigmask(SIG_BLOCK, [40, 41]); print(); input()
-while sigwait([40, 41]) == 40: print(end="x")
-raise SystemExit(7)'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
+pthread_sigmask(SIG_BLOCK, [40, 41]); print(); input(); count = 0
+while sigwait([40, 41]) == 40: print(end="x"); count += 1
+raise SystemExit(7 if count == 4 else 100 + count + 10 * len(sigpending()))'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
     expect(read(command.stdout.fileno(), 1), b"\n")
     os.kill(command.pid, 40)
     for number in 40, 40, 40, 41:
         expect(libc.sigqueue(command.pid, number, None), 0)
-    expect(command.communicate(b"\n", TIMEOUT)[0], b"xxxx")
-    finish(command)
+    output = command.communicate(b"\n", TIMEOUT)[0]
+    finish(command)  # the status tells a lost signal, and a late one, from lost output
+    expect(output, b"xxxx")
 
 
 def interrupt(number):
