@@ -10,11 +10,12 @@ const (
 	IdleHandler = idleStart + 9
 	// IdleHandled is the instruction at which IdleHandler has queued the signal.
 	IdleHandled = idleStart + 32
-	// IdleCatch installs IdleHandler for the signals that have their default action, and sleeps. It takes the result
-	// of IdleCatchArgs in the registers of a system call, and overwrites 32 bytes at the stack pointer.
+	// IdleCatch installs IdleHandler for the signals that have their default action, unblocks all signals, and
+	// sleeps. It takes the result of IdleCatchArgs in the registers of a system call, and overwrites 32 bytes at the
+	// stack pointer.
 	IdleCatch = idleStart + 34
 
-	idleAction = idleStart + 73
+	idleAction = idleStart + 86
 )
 
 // IdleCatchArgs returns the arguments with which IdleCatch affects only the signals in a mask.

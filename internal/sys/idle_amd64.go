@@ -31,7 +31,10 @@ func Idle() []byte {
 		0xb8, unix.SYS_RT_SIGACTION, 0, 0, 0, 0x0f, 0x05,
 		0xff, 0xcf, // next: DECL DI
 		0x75, 0xdb, // JNE IdleCatch
-		0xeb, 0xb7, // JMP idleStart
+		0xff, 0xc7, // INCL DI, which is SIG_UNBLOCK
+		0x49, 0x8d, 0x71, 24, // LEAQ 24(R9), SI, which is the full mask of idleAction
+		0xb8, unix.SYS_RT_SIGPROCMASK, 0, 0, 0, 0x0f, 0x05,
+		0xeb, 0xaa, // JMP idleStart
 	}
 	const flags = 0x04000004                                                   // SA_RESTORER | SA_SIGINFO
 	for _, word := range []uint64{IdleHandler, flags, idleStart, ^uint64(0)} { // idleAction

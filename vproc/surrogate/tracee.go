@@ -123,7 +123,7 @@ func (t *tracee) run() {
 
 // sleep has it wait for signals. The interrupt has it tell whether it is stopped: see "Group-stop" in ptrace(2).
 func (t *tracee) sleep() {
-	if !t.over && cmp.Or(t.aimAtSleep(), t.block(0), t.thread().Interrupt()) == nil {
+	if !t.over && cmp.Or(t.aimAtSleep(), t.thread().Interrupt()) == nil {
 		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and wait tells
 	}
 }

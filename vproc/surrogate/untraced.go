@@ -1,6 +1,7 @@
 package surrogate
 
 import (
+	"cmp"
 	"encoding/binary"
 	"math/bits"
 	"os"
@@ -21,18 +22,24 @@ const keptSignals = ^uint64(1<<(unix.SIGKILL-1) | 1<<(unix.SIGSTOP-1) | 1<<(unix
 // siginfoOffset is the position of siginfo_t in struct rt_sigframe (arch/x86/include/asm/sigframe.h).
 const siginfoOffset = 312
 
-// aimAtSleep makes the surrogate sleep when it continues. It first installs the signal handlers, which execute and
-// raise reset, if its program has them.
+// aimAtSleep makes the surrogate sleep with all signals unblocked when it continues. It first installs the signal
+// handlers, which execute and raise reset, if its program has them.
 func (t *tracee) aimAtSleep() error {
 	if t.confined {
 		t.catchWithoutCalls()
-		return t.aim(sysPause, [6]uint64{})
+		return cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0))
 	}
 	var code [1]byte
 	if _, err := unix.PtracePeekText(t.PID, sys.IdleCatch, code[:]); err != nil || code[0] == 0 {
-		return t.aim(sysPause, [6]uint64{})
+		return cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0))
 	}
-	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(keptSignals)))
+	// A pending signal would be dequeued before the first instruction, and kill the surrogate if the tracer then died.
+	mask := ^uint64(0)
+	if t.stopped { // a later SIGSTOP must not overtake the signals that arrive meanwhile
+		mask = 0
+	}
+	return cmp.Or(t.thread().SetRegisters(t.registers.Calling(sys.IdleCatch, 0, sys.IdleCatchArgs(keptSignals))),
+		t.block(mask))
 }
 
 // heldMark is the return address in the frame of a signal that catchWithoutCalls holds. The handler never returns.

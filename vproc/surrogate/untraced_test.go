@@ -4,6 +4,7 @@ package surrogate
 
 import (
 	"errors"
+	"strconv"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -49,6 +50,32 @@ func TestFilteredSurrogateKeepsSignals(t *testing.T) {
 		p.Release()
 		p = hold(t, pid)
 		expect(t, p, queue(t, pid, 9)) // and not the first again
+	}
+	p.Exit(0)
+	sees(0)
+}
+
+// A signal must not be dequeued before it has a handler: the death of the tracer would then kill the surrogate.
+func TestPendingSignalWaitsForHandler(t *testing.T) {
+	pid, sees := begin(t)
+	p := hold(t, pid)
+	testkit.Must(t, p.do(func(t *tracee) error { // as after execve(2)
+		t.setAction(realTime, sys.Action{})
+		t.over = true
+		return errors.Join(t.aim(sysPause, [6]uint64{}), unix.PtraceDetach(pid))
+	}))
+	p.Release()
+	queue(t, pid, 1)
+	caught := make(chan uint64, 1)
+	p, err := Hold(pid, Hooks{Signal: func([]byte, func(*unix.Siginfo)) bool {
+		status, _ := proc.File(pid, "status")
+		mask, _ := strconv.ParseUint(string(proc.Field(status, "SigCgt")), 16, 64)
+		caught <- mask
+		return false
+	}})
+	testkit.Must(t, err)
+	if mask := testkit.Receive(t, "the signal", caught); mask>>(realTime-1)&1 == 0 {
+		t.Errorf("signal %d was dequeued while only %#x had handlers", realTime, mask)
 	}
 	p.Exit(0)
 	sees(0)
