@@ -133,11 +133,13 @@ func (t *Table) expire() {
 func (d *departure) recent() bool { return d != nil && time.Since(d.left) <= departedFor }
 
 // InTransit reports whether a process of another home node is migrating to or from this node. Its absence here then
-// does not mean that it has exited.
+// does not mean that it has exited. That includes a process that has just left: its home node sends requests here
+// until the surrogate has reconnected.
 func (t *Table) InTransit(pid id.PID) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return pid.Home() != t.self && (t.arriving[pid] && !t.here[pid] || t.leaving[pid] != nil || t.outdated(pid))
+	return pid.Home() != t.self &&
+		(t.arriving[pid] && !t.here[pid] || t.leaving[pid] != nil || t.departed[pid].recent())
 }
 
 // outdated reports whether a guest has left, but rexecd has not reported its end here yet. The caller holds mu.

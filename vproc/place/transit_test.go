@@ -44,7 +44,7 @@ func TestTransit(t *testing.T) {
 			{"settled", func() { <-time.After(arrivedFor + time.Second) }, false, true, Moves{}},
 			{"committed", func() { table.BeginDeparture(guest); commit(); table.EndCommit(guest) }, true, false, moving},
 			{"its end is not reported yet", func() { table.EndDeparture(guest) }, true, false, moving},
-			{"departed", func() { table.SetHere(guest, false) }, false, true, moving},
+			{"its home may not know yet", func() { table.SetHere(guest, false) }, true, true, moving},
 			{"forgotten", func() { <-time.After(departedFor + time.Second) }, false, true, Moves{}},
 			{"back before its departure is reported", func() {
 				table.BeginDeparture(guest)
