@@ -209,6 +209,7 @@ func machine() int {
 
 // Debian's kernel has CUSE, and is older than that of most who work on ssi.
 func TestDeviceVM(t *testing.T) {
+	testkit.Rotate(t)
 	testkit.Long(t, "it boots a machine")
 	n := vmtest.New(t, 1)
 	k := vmtest.CloudKernel(t)

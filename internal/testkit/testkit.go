@@ -1,6 +1,6 @@
 // Package testkit provides shared test helpers. Eventually waits for a condition, Receive waits on a channel, Must
 // fails a test on an error, and a Log can be read while it is written. Other helpers create sockets, create files
-// for other users, skip tests, and report retries and expected failures.
+// for other users, skip or rotate tests, and report retries and expected failures.
 //
 // Every wait times out after Patience and fails the test, stating what it waited for. Resources are released when
 // the test ends. Only Serve starts a goroutine, which the test's cleanup waits for. A Log has its own lock and calls

@@ -32,6 +32,7 @@ func TestMain(m *testing.M) { forwarded().Main(m) }
 
 // TestMachineForward runs TestForward in a machine.
 func TestMachineForward(t *testing.T) {
+	testkit.Rotate(t)
 	forwarded().Run(t, func(binary, tree string, modules []string, image string) error {
 		_, err := initramfs.Build(t.Context(), initramfs.Config{Binary: binary, Tree: tree, Modules: modules}, image)
 		return err

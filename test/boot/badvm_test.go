@@ -25,6 +25,7 @@ func tool(t *testing.T, name string, args ...string) {
 // TestMachineWithBadDisk: each fault of the root disk opens a shell that reports the cause. The boot continues once
 // the fault is fixed.
 func TestMachineWithBadDisk(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	n := vmtest.New(t, 1)
 	kernel := vmtest.CloudKernel(t)

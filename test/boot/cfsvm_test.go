@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"ssi/internal/config"
+	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 	"ssi/test/harness"
@@ -15,6 +16,7 @@ const withHome = "LABEL=ssi-root / ext4 defaults 0 1\nLABEL=data /home ext4 nosu
 // TestMachinesInCFS is the short CFS test: a machine boots from the first, and each reads what the other has just
 // written.
 func TestMachinesInCFS(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Count: 2, Voters: 1, Files: map[string]string{
 		"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n/srv /mnt none bind 0 0\n"}})

@@ -29,6 +29,7 @@ func refusesStaleWriter(c *harness.Cluster, n id.Node) {
 // TestCFSUnreachableServer: a node that loses only the link to its server is expelled, and is not UP again until the
 // link works.
 func TestCFSUnreachableServer(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
 	expelsBehindCut(c, 5-electClient(c))
@@ -37,6 +38,7 @@ func TestCFSUnreachableServer(t *testing.T) {
 // TestCFSServerUnreachableFromLeader: the outcome is the same if that node is the leader, which first declares the
 // server dead.
 func TestCFSServerUnreachableFromLeader(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
 	expelsBehindCut(c, electClient(c))
@@ -44,6 +46,7 @@ func TestCFSServerUnreachableFromLeader(t *testing.T) {
 
 // TestCFSServersUnreachableFromEachOther: the root's server also prevails over a leader that serves another disk.
 func TestCFSServersUnreachableFromEachOther(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
 	c := harness.StartCFS(t, 3)

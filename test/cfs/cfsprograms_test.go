@@ -17,6 +17,7 @@ import (
 // TestCFSServices: systemd runs in CFS on every node, and both server and client reboot. Then the first node changes
 // its root setting.
 func TestCFSServices(t *testing.T) {
+	testkit.Rotate(t)
 	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
 	const runs = "systemctl is-system-running --wait; systemctl --failed --no-legend; findmnt -N 1 -no FSTYPE /"
 	for _, n := range []id.Node{1, 2} {

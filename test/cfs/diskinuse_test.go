@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"ssi/cfs/cfsd"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // A program that has entered a disk's direct mount would miss the writes of other nodes. The disk must stay local
 // until that program has left.
 func TestDiskInUse(t *testing.T) {
+	testkit.Rotate(t)
 	c := harness.StartCFS(t, 2, harness.WithProfile("lan"))
 	images := map[string]string{"a": harness.EmptyDisk(t).Path, "b": harness.EmptyDisk(t).Path}
 	for name, image := range images {

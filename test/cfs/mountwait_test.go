@@ -10,6 +10,7 @@ import (
 
 // When mount returns, every node has the disk. Otherwise their files would go into the directory under it.
 func TestMountWaitsForAllNodes(t *testing.T) {
+	testkit.Rotate(t)
 	c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
 	c.Script(2, "mkdir /srv/a; mknod /dev/a b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
 	c.Script(1, "onall mknod /dev/b b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))

@@ -24,6 +24,7 @@ func TestHealthShowsCutLink(t *testing.T) {
 
 // TestWebServices checks the health views, the page and the journal with the services of a real systemd.
 func TestWebServices(t *testing.T) {
+	testkit.Rotate(t)
 	c := harness.StartServices(t, 3, vmtest.Services, func(root string) {
 		testkit.WriteFile(t, root+"/etc/systemd/system/nap.service", "[Install]\nWantedBy=multi-user.target\n"+
 			"[Service]\nUser=www-data\nExecStartPre=/bin/test ! -e /run/broken\nExecStart=/bin/sleep 9999\n", 0o644)

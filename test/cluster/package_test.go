@@ -47,6 +47,7 @@ exec chroot . sh -euc '
 // The package installs all commands, a cluster runs from it without the sources, an upgrade keeps the configuration,
 // and a purge leaves nothing.
 func TestPackage(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	testkit.NeedRoot(t, "it installs a package")
 	testkit.Program(t, "dpkg-deb")

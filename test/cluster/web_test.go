@@ -31,6 +31,7 @@ func startWeb(t *testing.T) *harness.Cluster {
 // TestWebView has Debian's Chromium, which trusts the authority of the cluster, use the page from the network of node 1.
 // SSI_TEST_SHOTS names a directory for screenshots; with SSI_BENCH it measures the load of the page instead.
 func TestWebView(t *testing.T) {
+	testkit.Rotate(t)
 	if os.Getenv("SSI_BENCH") != "" {
 		browse(startWeb(t), "measure")
 	} else {
@@ -64,6 +65,7 @@ func browse(c *harness.Cluster, function string) {
 
 // TestMonitoring: metrics, the doctor, the support bundle and logs in JSON.
 func TestMonitoring(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startWeb(t)
 	c.Script(1, "cd /run; ssi web ca >ca.pem; ssi web token >token")

@@ -175,6 +175,7 @@ func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options
 
 // TestDevices checks remote devices that are presented as regular files.
 func TestDevices(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	scripts := slices.Concat(deviceScripts, contextScripts, []deviceScript{contextsOnward})
 	c, plug, _ := deviceLab(t, scripts)

@@ -10,6 +10,7 @@ import (
 
 // TestDevShm: a file that a user creates in /dev/shm is the same file on all nodes.
 func TestDevShm(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py", "devshm.py", "shmlocks.py", "shmtmpfs.py", "shmrename.py")
 	c.Subtest("as on Linux", func(c *harness.Cluster) { asOnLinux(c, "devshm.py") })

@@ -11,6 +11,7 @@ import (
 
 // TestShmTree checks that /dev/shm is one name space, for all types of files and at any depth.
 func TestShmTree(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py", "shmtree.py", "ringopen.py")
 	step := func(name string, f func(*harness.Cluster)) {

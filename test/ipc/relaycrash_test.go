@@ -4,11 +4,13 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestRelaysSurvive checks every byte of busy sockets and FIFOs while the daemons on both sides are killed.
 func TestRelaysSurvive(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	for range harness.Rounds(1, 10) { // in one lab, PID 1 would delay further restarts
 		t.Run("lab", relaysSurvive)
@@ -62,6 +64,7 @@ until [ $(ls flows | wc -l) = $0 -o -s load ]; do sleep 0.02; done; cat load`, f
 // TestConnectsSurvive kills iod while sockets are being connected and FIFOs opened. No call may fail, and no program
 // may see a peer that did not exist.
 func TestConnectsSurvive(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	for range harness.Rounds(1, 10) { // in one lab, PID 1 would delay further restarts
 		t.Run("lab", func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 // TestIPCSegmentOfPostgres: a server with all its buffers in a segment keeps serving remote clients while the segment
 // is shared, is read by another node, and becomes native again.
 func TestIPCSegmentOfPostgres(t *testing.T) {
+	testkit.Rotate(t)
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/pgbench")
 	if len(programs) == 0 {
 		t.Skip("skipped: needs the package postgresql")

@@ -17,6 +17,7 @@ import (
 
 // TestSharedSockets: sockets with node-local names are reachable from all nodes.
 func TestSharedSockets(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	t.Run("abstract", func(t *testing.T) { abstractSockets(c.For(t)) })

@@ -41,6 +41,7 @@ func withSysV(script string) string {
 
 // TestSysV: keys, semaphores and message queues are the same on all nodes, whatever dies.
 func TestSysV(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py")
 	c.Subtest("as on Linux", func(c *harness.Cluster) { asOnLinux(c, "sysv.py") })

@@ -9,6 +9,7 @@ import (
 
 // TestAdviceDuringPostCopy: MADV_WIPEONFORK covers the pages that have not arrived, however it is given.
 func TestAdviceDuringPostCopy(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startChurning(t)
 	c.Install("advise.c")

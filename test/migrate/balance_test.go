@@ -70,6 +70,7 @@ func awaitRunQueues(c *harness.Cluster, want string) {
 
 // TestBalance: only registered processes migrate to nodes with spare capacity.
 func TestBalance(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startLevelled(t, 3)
 	c.Expect(nil, "loadlevel; loadlevel -a off; loadlevel; ssi balance --dry-run -n 1",

@@ -17,6 +17,7 @@ import (
 // node. The process must continue on one node, with its threads, input, output, sockets and relays. The same is
 // checked for the whole life of an onnode command, and for processes with relatives, locks or other special state.
 func TestRexecdKilledAnywhere(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	t.Run("streams", func(t *testing.T) {
 		t.Parallel()

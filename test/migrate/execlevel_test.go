@@ -12,6 +12,7 @@ import (
 
 // TestExecLevelling: registered programs start on nodes with spare capacity, and give the same results as locally.
 func TestExecLevelling(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startPatient(t, 3, "job.c", "batch.py")
 	c.Expect(nil, `cd /srv; cp job other; cp job suid; chmod 4755 suid; ln -s /tmp away; mkdir -m 777 own; mklocalfile /srv/own

@@ -5,6 +5,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
 )
@@ -21,6 +22,7 @@ for line in sys.stdin: print(eval(line))
 
 // TestMovedFamily: parents wait for their children and talk to them, whoever has moved.
 func TestMovedFamily(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
@@ -62,6 +64,7 @@ migrate 2 $K >/dev/null; migrate -n 2 $P >/dev/null; [ $(ps -o ppid= $K) = $P ] 
 
 // TestScatteredFamily: parents and children can migrate to any node in any order, wherever they were forked.
 func TestScatteredFamily(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
@@ -115,6 +118,7 @@ until [ -e go ]; do sleep 0.01; done; ask "check($K)"; end`, "tee", "/tmp/script
 
 // TestMovedTogether: processes that migrate together keep their shared resources.
 func TestMovedTogether(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
 	c.Install("together.py")

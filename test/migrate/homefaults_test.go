@@ -35,6 +35,7 @@ M=$!; until [ -e /run/held ]; do sleep 0.01; done; `+script)
 // TestHomeRexecdKilled checks that a migration between two other nodes completes or aborts if rexecd crashes on the
 // home node. Input that arrives meanwhile is delivered once.
 func TestHomeRexecdKilled(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	const script = "ask b; wait $M && echo migrated; exec 3>&-; cat <&4; wait $P"
 	t.Run("before the commit", func(t *testing.T) {

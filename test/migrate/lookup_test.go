@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -23,6 +24,7 @@ for round in $(seq %d); do for n in 2 3 1 3 2 1; do migrate $n $P >/dev/null; do
 
 // TestLookupDuringMigration: a request for a PID or its group finds a migrating process.
 func TestLookupDuringMigration(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 4)
 	for name, probe := range map[string]struct{ nodes, command string }{
@@ -58,6 +60,7 @@ open(sys.argv[1] + "/count", "w").write(str(count))`
 // TestSignalsDuringMigration: a migrating process gets every signal that was sent successfully. Only a signal to its
 // group may arrive twice.
 func TestSignalsDuringMigration(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 4)
 	for name, probe := range map[string]struct{ command, comparison string }{
@@ -92,6 +95,7 @@ wait $M; kill -41 $P; wait $P; cat $D/count`, "^3000$")
 
 // TestStopDuringMigration: SIGSTOP to a frozen process stops it, wherever it then is, and later signals reach it.
 func TestStopDuringMigration(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
 	for _, route := range [][2]int{{1, 2}, {2, 3}, {2, 1}} {

@@ -151,6 +151,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 // TestRexecdKillsDuringPostCopy: a process that leaves home survives rexecd on both nodes while it and its children
 // fork, remap, unmap and wait for pages.
 func TestRexecdKillsDuringPostCopy(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startChurning(t)
 	testkit.Must(t, c.Delay(c.Context(), 1, 2, 150*time.Millisecond))

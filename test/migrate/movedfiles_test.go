@@ -30,6 +30,7 @@ for kind in s.SOCK_STREAM, s.SOCK_DGRAM:
 
 // TestMovedSockets: connections stay up under traffic, and listeners at their address, wherever their process goes.
 func TestMovedSockets(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
 	sockets, greeted := withSockets(c), "hello from ::ffff:"+lab.Addr(3)+"\nhello\n"
@@ -170,6 +171,7 @@ func TestRelayedPipes(t *testing.T) {
 // TestRelayLosses: relays, served files and listeners outlive the node daemons and the network. When their owner dies
 // they fail, and do not hang.
 func TestRelayLosses(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
 	c.Install("echo.py", "losses.py")

@@ -3,6 +3,7 @@ package migrate_test
 import (
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
 )
@@ -19,6 +20,7 @@ work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); : >$D/r
 
 // TestMovedPrograms: real programs migrate under load.
 func TestMovedPrograms(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "nouns.c")
 	c.Expect(nil, roam+`ln -sf $(which redis-check-rdb) /srv/redis-server; cd /srv; run ./redis-server --save '' --protected-mode no --logfile /dev/null

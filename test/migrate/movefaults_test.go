@@ -115,6 +115,7 @@ func allFaults() (faults []moveFault) {
 // TestMigrateFaults: after any fault during a migration, exactly one copy of the program continues, with its
 // connections. The test also crashes nodes.
 func TestMigrateFaults(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan")) // a killed daemon must restart within the lease
 	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
@@ -192,6 +193,7 @@ func moveWith(c *harness.Cluster, f moveFault) {
 // TestSourceRexecdKilled checks that a migrated process stays on its node if rexecd crashes there before the commit
 // of another migration. A stopped rexecd on the target prevents that commit. Pre-copy would let the process run.
 func TestSourceRexecdKilled(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"))
 	for _, job := range []struct{ name, program, flags, want string }{

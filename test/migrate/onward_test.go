@@ -33,6 +33,7 @@ int main(int argc, char **argv) {
 
 // TestMoveOn: a process migrates from node to node and back home, at its own request or that of another process.
 func TestMoveOn(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c, dir := harness.StartOneRoot(t, 3, "nouns.c"), "/srv"
 	const tour = "2 3 1 3 2 1 2 3 2 1"

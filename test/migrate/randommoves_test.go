@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
 )
@@ -56,6 +57,7 @@ cat *.o | md5sum; [ ! -e /srv/enough ]; do :; done'`, true},
 // TestRandomMoves: real programs give unchanged results while their processes migrate at random, alone and together.
 // SSI_TEST_SEED repeats a plan.
 func TestRandomMoves(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	seed, err := strconv.ParseUint(os.Getenv("SSI_TEST_SEED"), 10, 64)
 	if err != nil {

@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestRelaysSurviveRexecd kills rexecd at either end of busy pipes, Unix sockets, a listener and a served file.
 // No data or connection may be lost or repeated.
 func TestRelaysSurviveRexecd(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "relaycrash.py")
 	c.StartJob(1, "job", "/usr/bin/python3 /srv/relaycrash.py")

@@ -64,6 +64,7 @@ send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status
 // TestFoundWhereItLives: system calls on a migrated process's PID reach the process, both from its home node and after
 // that node is gone.
 func TestFoundWhereItLives(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startPatient(t, 3)
 	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import os

@@ -3,11 +3,13 @@ package migrate_test
 import (
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestStopAndContinue: no SIGSTOP or SIGCONT is lost between a parent and a child on different nodes.
 func TestStopAndContinue(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "stopcont.py")
 	for _, migrant := range []string{"$P", "$(pgrep -P $P)"} {

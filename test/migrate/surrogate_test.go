@@ -4,11 +4,13 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestSurrogate: the surrogate is small, has no open files, and passes the full status to the parent.
 func TestSurrogate(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"))
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}

@@ -22,6 +22,7 @@ const about = `about() { awk -v a=$1 -v b=$2 '{ s = "ok"; for (i = 1; i <= NF; i
 
 // TestMovedTime: a process's CPU time migrates with it, and is counted once.
 func TestMovedTime(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startPatient(t, 3, "spender.c")
 	const shown = `onnode 3 cut -d' ' -f14,15 /proc/$P/stat | awk '{ print ($1 + $2) * 10 }'`

@@ -76,6 +76,7 @@ func (x *chaos) crash(whileOff func()) {
 // of the nodes loses power, at random. Each signal is delivered once, or its sender got an error, or its receiver died
 // with its node.
 func TestChaos(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	seed := *chaosSeed
 	if seed == 0 {

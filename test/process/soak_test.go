@@ -41,6 +41,7 @@ func soak(c *harness.Cluster, program, pid string, operations int) {
 // TestSoak: thousands of calls and reads across nodes leak nothing in any daemon or directory, even if daemons are
 // killed meanwhile.
 func TestSoak(t *testing.T) {
+	testkit.Rotate(t)
 	operations := soakOperations
 	if s := os.Getenv("SSI_SOAK"); s != "" {
 		var err error

@@ -129,6 +129,7 @@ func (s *storm) account() (sent, all int) {
 // TestSignalStorm: while the daemons of both nodes are killed repeatedly, every signal that was sent to a process of
 // another node is delivered once, or its sender got an error.
 func TestSignalStorm(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	dir := buildStorm(t)
 	c := harness.Start(t, 3, harness.WithProfile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })

@@ -95,6 +95,7 @@ done`
 // kernel does, also those that walk all of /proc, where the processes of other
 // nodes are.
 func TestStressNG(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 2)
 	stressors := strings.Fields(`kill:200 sigq:200 sigrt:200 sigsuspend:200 sigpending:200 sigfd:200 sigchld:200
@@ -123,6 +124,7 @@ const leftOut = `sched_setparam.2-1 sched_setparam.2-2 sched_setparam.9-1 sched_
 // TestPOSIXSuite: Debian's source package posixtestsuite, whose programs exit with
 // 0 passed, 1 failed, 2 unresolved, 4 unsupported or 5 untested.
 func TestPOSIXSuite(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	dir := testkit.Dir(t)
 	names := buildPOSIXSuite(t, dir)

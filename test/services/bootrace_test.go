@@ -12,6 +12,7 @@ import (
 // TestServiceAddedDuringBoot adds services after ssi's generator has run on a booting node, and before systemd loads
 // the units there. That node must not start them.
 func TestServiceAddedDuringBoot(t *testing.T) {
+	testkit.Rotate(t)
 	const delayBoot = `#!/bin/sh
 [ "$(uname -n)" = node1 ] || until [ -e /srv/continue ]; do sleep 0.2; done`
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {

@@ -47,6 +47,7 @@ func waitRunning(c *harness.Cluster, nodes string, services ...string) {
 
 // TestServicePropagation: systemctl follows dependencies to other nodes, and reaches every instance.
 func TestServicePropagation(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := startLoggingUnits(t, map[string]string{
 		"db":         "[X-SSI] Place=2",

@@ -12,6 +12,7 @@ import (
 // TestServicesOfOwnRoots: separately installed machines each run their own services. A service with a placement runs
 // on just one of the machines that have it.
 func TestServicesOfOwnRoots(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.Apart = true })
 	c.WaitSystemd(3)

@@ -95,6 +95,7 @@ func TestPorts(t *testing.T) {
 
 // TestServicePorts: a service with a placement automatically serves the virtual address, wherever it runs.
 func TestServicePorts(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	const listens = "[Service]\nExecStart=/srv/answer %d w\nType=forking\n[Install]\nWantedBy=multi-user.target\n"
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {

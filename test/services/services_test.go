@@ -18,6 +18,7 @@ import (
 
 // TestServices: the services of a distribution run on the nodes where they belong, and systemctl works from everywhere.
 func TestServices(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartServices(t, 3, vmtest.Services, nil)
 	c.WaitSystemd(3)
@@ -136,6 +137,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 
 // TestServicesWrong: a service that cannot run is reported in one line, and all others run.
 func TestServicesWrong(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {
 		for name, unit := range map[string]string{
@@ -215,6 +217,7 @@ func TestDyingSystemd(t *testing.T) {
 
 // TestEndWithoutSystemd: a node that was told to power off does so, even if its systemd dies on the way.
 func TestEndWithoutSystemd(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartServices(t, 1, vmtest.Services, nil)
 	c.WaitSystemd(1)

@@ -10,6 +10,7 @@ import (
 
 // TestServiceStates: the commands tell whether a service runs, and a health check does not undo a stop.
 func TestServiceStates(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	const sleeps, placed = "ExecStart=/bin/sleep 9999\n", "[X-SSI]\nPlace=2\n"
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {

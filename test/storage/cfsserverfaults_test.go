@@ -166,6 +166,7 @@ func TestCFSServerDeaths(t *testing.T) {
 
 // TestCFSServerRefusals: a refused move reports the cause, and the server keeps serving.
 func TestCFSServerRefusals(t *testing.T) {
+	testkit.Rotate(t)
 	c := startShared(t)
 	c.StartTally(1, 2)
 	stays := func(says string) {
@@ -273,6 +274,7 @@ func TestCFSServerRestarts(t *testing.T) {
 
 // TestCFSServerKinds: SQLite writes from three nodes while the server moves to and fro, on each kind of file system.
 func TestCFSServerKinds(t *testing.T) {
+	testkit.Rotate(t)
 	for _, kind := range []string{"ext4", "xfs", "btrfs"}[:harness.Rounds(1, 3)] {
 		t.Run(kind, func(t *testing.T) {
 			image := filepath.Join(t.TempDir(), "disk.img")

@@ -173,6 +173,7 @@ func TestCFSRootFaults(t *testing.T) {
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one. A node that uses the former root is
 // asked to reboot.
 func TestCFSRootOfLateNodes(t *testing.T) {
+	testkit.Rotate(t)
 	c := startStored(t, 3, "")
 	c.configure(1, 2)
 	c.StopDaemon(1, "cfs")
@@ -188,6 +189,7 @@ func TestCFSRootOfLateNodes(t *testing.T) {
 // TestCFSRootServices: a service without a placement runs on one node, and fails over with its data when the first
 // node is lost.
 func TestCFSRootServices(t *testing.T) {
+	testkit.Rotate(t)
 	c := startStored(t, 3, withPython, func(o *lab.Options) { o.Services = true })
 	c.WaitSystemd(3)
 	c.convert(1, 2)
@@ -207,6 +209,7 @@ ssi service move note 1`)
 
 // TestCFSRootOfTwo: with a witness either of two nodes may die. Without, the root waits until the survivor is forced.
 func TestCFSRootOfTwo(t *testing.T) {
+	testkit.Rotate(t)
 	for name, machines := range map[string]int{"force": 2, "witness": 3} {
 		t.Run(name, func(t *testing.T) {
 			c := startStored(t, machines, withPython)
@@ -240,6 +243,7 @@ func TestCFSRootOfTwo(t *testing.T) {
 // TestCFSRootRefusals: a disk that cannot hold the root is refused in one line and left unchanged. An interrupted copy
 // is repeated.
 func TestCFSRootRefusals(t *testing.T) {
+	testkit.Rotate(t)
 	c := startStored(t, 1, "")
 	c.configure(1, 2)
 	c.KillDaemon(1, "node")

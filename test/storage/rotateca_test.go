@@ -11,6 +11,7 @@ import (
 // TestRotateCA: programs keep running through a rotation, and all daemons can connect afterwards, also those of a node
 // that was down.
 func TestRotateCA(t *testing.T) {
+	testkit.Rotate(t)
 	c := startShared(t)
 	nodes := []id.Node{1, 2, 3}
 	c.StartTally(nodes...)

@@ -167,6 +167,7 @@ func TestCFSTakeoverOfLostDisk(t *testing.T) {
 
 // TestCFSTakeoverOnCommand: a move and a clean shutdown of the server both transfer the reservation.
 func TestCFSTakeoverOnCommand(t *testing.T) {
+	testkit.Rotate(t)
 	c := startReserved(t, "64M")
 	c.MountShared("rw")
 	c.heldBy(2)

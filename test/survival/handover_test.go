@@ -270,6 +270,7 @@ func TestHandoverWithoutStandby(t *testing.T) {
 
 // TestHandoverNotNeededForLargePackets: a server whose link drops large packets keeps serving with small ones.
 func TestHandoverNotNeededForLargePackets(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	dropLargePackets(t, 2, 576)
 }

@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestIODFileChanges checks that changes in /dev/shm take effect once while iod is killed, on the caller's node and on
 // the file's home node.
 func TestIODFileChanges(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "sysv.py")
 	const appends = `text = b"%8d" % n * (1 + n % 3 * 2000)

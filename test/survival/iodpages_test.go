@@ -7,12 +7,14 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestIODPages counts in a segment and a /dev/shm file from three nodes while iod is killed on each. Every node also
 // has pages that only it has written. sem_post(3) serves as an atomic increment, and children do every fourth.
 func TestIODPages(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py")
 	c.Script(2, "truncate -s 8M /dev/shm/counters")

@@ -10,6 +10,7 @@ import (
 
 // TestKilledCommand checks that wait(2) outlasts a command that cannot be found by its caller's PID.
 func TestKilledCommand(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3, "sysv.py", "killed.py")
 	const program = "/usr/bin/python3 -Bu /srv/killed.py "

@@ -48,6 +48,7 @@ func isolate(c *harness.Cluster, n id.Node) {
 
 // TestOutage cuts all links, as a rebooting switch does.
 func TestOutage(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	for _, length := range []time.Duration{2 * time.Second, 35 * time.Second, 70 * time.Second, 10 * time.Minute} {
 		t.Run(fmt.Sprintf("%.0fs", length.Seconds()), func(t *testing.T) {
@@ -75,6 +76,7 @@ func TestOutage(t *testing.T) {
 
 // TestRestartAfterCrashes: a restarted node daemon does not act on the node deaths in its log.
 func TestRestartAfterCrashes(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3, harness.WithProfile("lan"))
 	for _, n := range []id.Node{2, 3} {
@@ -117,6 +119,7 @@ func TestStartDuringOutage(t *testing.T) {
 
 // TestRestartDuringOutage checks that running and waiting commands survive a restart of their node daemon.
 func TestRestartDuringOutage(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	c.StartJob(2, "running", "onnode 3 sh -c 'mkfifo /run/go; echo ready; cat /run/go'")
@@ -201,6 +204,7 @@ func TestStartNotRepeatedAfterDeath(t *testing.T) {
 
 // TestKillDuringOutage checks that programs which wait for the cluster can be killed.
 func TestKillDuringOutage(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	c.Script(1, "echo data >/dev/shm/remote")

@@ -12,6 +12,7 @@ import (
 // TestProcDuringOutage checks that calls which need another node's processes or IPC objects wait, can be killed, and
 // do not block the rest of /proc. The lease of the wan profile is longer than their timeouts.
 func TestProcDuringOutage(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, harness.WithProfile("wan"))
 	const sleep = "setsid sleep 999 <&- >&- 2>&- & echo $!"

@@ -10,12 +10,14 @@ import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestRexecdKilledInCalls kills rexecd in system calls that have taken effect, so that it never learns their results.
 // Each command must run once, with exactly its input, output and signals.
 func TestRexecdKilledInCalls(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	const program = "/usr/bin/python3 -B /srv/commandcrashes.py"
 	seed := cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32()))

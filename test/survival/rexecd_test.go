@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -18,6 +19,7 @@ func restartRexecd(c *harness.Cluster) {
 
 // TestRexecdKilledUnderLoad: no byte of a busy stream is lost or repeated when either rexecd is killed.
 func TestRexecdKilledUnderLoad(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 2, "streams.py")
 	kinds := []string{"pipe", "stderr", "terminal", "tty", "migrated", "unplaced", "socket"}

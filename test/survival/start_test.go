@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -85,6 +86,7 @@ func TestStartInDeniedDirectory(t *testing.T) {
 
 // TestStartErrorsReachTerminal: no error message is lost, although any pending signal interrupts a write to a terminal.
 func TestStartErrorsReachTerminal(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 2)
 	out := c.OpenTerminal(1).Command("for i in {1..200}; do " +

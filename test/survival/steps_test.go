@@ -3,11 +3,13 @@ package survival_test
 import (
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestKilledAtStep kills a daemon at exact points of operations on shared memory and semaphores.
 func TestKilledAtStep(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	for name, test := range map[string]func(*harness.Cluster){
 		"fork":     killedInFork,

@@ -27,6 +27,7 @@ print(os.listdir("/dev/shm"))'`), "True ENFILE\nTrue ENFILE\nTrue ENFILE\n['star
 
 // TestCommandShares: a user who starts remote commands until that fails leaves room for another user and for root.
 func TestCommandShares(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 2, harness.WithProfile("wan"))
 	c.Expect(nil, `/usr/bin/python3 -c '

@@ -4,11 +4,13 @@ import (
 	"testing"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
 // TestUpgradeBusyIOD: iod is replaced while all that it serves is in use, and no call fails.
 func TestUpgradeBusyIOD(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3, roomy)
 	dir := releases(c, "rm A", 1)

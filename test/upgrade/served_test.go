@@ -23,6 +23,7 @@ print(n)`
 // TestUpgradeWithServedFiles: rexecd is replaced while a migrated process writes to files that it serves, and each
 // write takes effect once.
 func TestUpgradeWithServedFiles(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3, roomy)
 	dir := releases(c, "rm A", 1)

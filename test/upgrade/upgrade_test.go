@@ -149,6 +149,7 @@ while not os.path.exists('/run/detach'): time.sleep(0.05)`
 // TestRollingUpgrade: a busy cluster upgrades to another binary, and rolls back from faulty ones. The new daemons do
 // not act on the node deaths in their log.
 func TestRollingUpgrade(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3, roomy)
 	crashed := []id.Node{2, 3}
@@ -213,6 +214,7 @@ func TestRollingUpgrade(t *testing.T) {
 // TestUpgradeAmongServices: services keep running, including those on the leader, and PID 1 outside their namespace is
 // also upgraded.
 func TestUpgradeAmongServices(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {
 		harness.OtherVersion(t, root+"/srv", "B")
@@ -234,6 +236,7 @@ func TestUpgradeAmongServices(t *testing.T) {
 
 // TestUpgradeOfFew upgrades a single node, whose PID 1 once fails to execute the binary, and a witness.
 func TestUpgradeOfFew(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 1, roomy, harness.WithProfile("lan"))
 	c.Must(1, "ssi", "upgrade", releases(c, "", 1)+"/B")
@@ -256,6 +259,7 @@ func TestUpgradeOfFew(t *testing.T) {
 // TestUpgradeInterrupted: a node continues its upgrade without the command, and blocks the upgrades of other nodes
 // until it dies.
 func TestUpgradeInterrupted(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, roomy)
 	dir := releases(c, badRelease(t)+`bad slow node 'while (access("/run/go", F_OK)) usleep(1000)'; bad stuck mount 'pause()'`, 1, 2, 3)
@@ -278,6 +282,7 @@ func TestUpgradeInterrupted(t *testing.T) {
 // TestUpgradeFaults: a node loses its network or its daemon in the middle of a switch. It ends up with one version, and
 // takes the next upgrade.
 func TestUpgradeFaults(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.Start(t, 3, roomy)
 	dir := releases(c, badRelease(t)+`bad slow node 'for (symlink(".", "/run/tried"); access("/run/go", F_OK);) usleep(1000)'`, 1, 2)
