@@ -1,6 +1,7 @@
 package ipc_test
 
 import (
+	"context"
 	"strings"
 	"testing"
 
@@ -8,14 +9,20 @@ import (
 	"ssi/test/harness"
 )
 
-// unixCases runs the named cases of unixsockets.py, or all if none is named.
+// unixCases runs the named cases of unixsockets.py, or all if none is named. Each case has its own time limit.
 func unixCases(c *harness.Cluster, dir, nodes string, cases ...string) {
 	c.T.Helper()
-	c.Script(1, "/usr/bin/python3 -BS /srv/unixsockets.py "+dir+" "+nodes+" "+strings.Join(cases, " "))
+	ctx, cancel := context.WithTimeout(c.T.Context(), 5*testkit.Patience)
+	defer cancel()
+	script := "/usr/bin/python3 -BS /srv/unixsockets.py " + dir + " " + nodes + " " + strings.Join(cases, " ")
+	if out, status, err := c.Exec(ctx, 1, "sh", "-ec", script); err != nil || status != 0 {
+		c.T.Fatalf("%s: status %d, %v\n%s", script, status, err, out)
+	}
 }
 
 // TestUnixSockets: named sockets and FIFOs on CFS work across nodes, despite migrations and failures.
 func TestUnixSockets(t *testing.T) {
+	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
 	c.Install("unixsockets.py")
