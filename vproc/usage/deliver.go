@@ -47,9 +47,13 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 	if _, has := l.uncounted(pid); has || more.time() >= leastBooked {
 		err = l.book(pid, Account{Own: more})
 	}
+	if !ws.CoreDump() && u.time() < leastTold || runtime.GOARCH != "amd64" {
+		end()
+		return err
+	}
 	own, _ := proc.RelativesOf(int32(pid))
 	child, gone := processOf(pid)
-	if !ws.CoreDump() && u.time() < leastTold || own.Parent <= 1 || gone != nil || runtime.GOARCH != "amd64" {
+	if own.Parent <= 1 || gone != nil {
 		end()
 		return err
 	}
