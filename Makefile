@@ -100,12 +100,13 @@ bench-load:
 bench-ipc: deps
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run '^TestIPCTimes' ./test/ipc
 
-# Measure the cluster file system beside ext4, sshfs, bindfs and MooseFS; takes 10 GB; ONLY=stat measures these rows.
+# Measure the cluster file system beside ext4, sshfs, bindfs and MooseFS; takes 10 GB and an hour; ONLY=stat
+# measures these rows.
 bench-cfs:
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server sqlite3 python3 bindfs moosefs-master \
 		moosefs-chunkserver moosefs-client
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
-	$(if $(ONLY),,SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestWorkTimes ./cfs/cfstest)
+	$(if $(ONLY),,SSI_BENCH=1 go test -count=1 -v -timeout 2h -run TestWorkTimes ./cfs/cfstest)
 
 # Measure the pause of programs while the server of their disk moves, and after a node has died.
 bench-cfs-move: deps

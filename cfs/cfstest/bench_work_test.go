@@ -159,7 +159,10 @@ func TestWorkTimes(t *testing.T) {
 				c.measure(t, workload{name: "temporary files, three nodes", script: temporaryFiles}, dir, 3)
 			}
 		}) || !t.Run(fmt.Sprint("start, delay ", delay), func(t *testing.T) {
-			newComparison(t, w, rows, clients+1, delay).measure(t, startingPrograms(clients), "/programs", clients)
+			c := newComparison(t, w, rows, clients+1, delay)
+			for round := range rounds {
+				c.measure(t, startingPrograms(clients), fmt.Sprint("/", round), clients)
+			}
 		}) {
 			return
 		}
