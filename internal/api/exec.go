@@ -22,8 +22,8 @@ type ExecRequest struct {
 	Dir   []byte  `json:"dir"`            // absolute path, without a NUL
 	Umask uint16  `json:"umask"`          // 0 to 0o777
 	Term  *Term   `json:"term,omitempty"` // present if the command shall have a terminal
-	// bit 0: no stdin; bit 1: stderr separate from the terminal; bit 2: the caller is in the background of its
-	// terminal; bit 3: the command shall have the caller's PID
+	// bit 0: no stdin; bit 1: with Term, stderr is separate from the terminal, and without, it is the same file as
+	// stdout; bit 2: the caller is in the background of its terminal; bit 3: the command shall have the caller's PID
 	Files uint8 `json:"files,omitempty"`
 	// TTY is there if the command has no Term and the caller a controlling terminal.
 	TTY *TTY `json:"tty,omitempty"`
@@ -39,6 +39,8 @@ type ExecRequest struct {
 	// Securebits are the caller's, for which nobody else can ask the kernel (capabilities(7)); they
 	// only take away.
 	Securebits uint32 `json:"securebits,omitempty"`
+	// FileLimit is the soft RLIMIT_NOFILE that the caller inherited, if it has raised that since.
+	FileLimit uint64 `json:"file_limit,omitempty"`
 	// Small is there if the daemon may take over the caller's standard streams and make it a surrogate of a few pages.
 	// The call does not return then.
 	Small *Complaint `json:"small,omitempty"`

@@ -1,5 +1,5 @@
 // Package invocation builds the request with which a process starts a command on a node: the parameters of
-// api.ExecRun. It examines the process's terminal, working directory and securebits.
+// api.ExecRun. It examines the process's streams, terminal, working directory, limits and securebits.
 //
 // Package early uses it before the rest of the program is initialised. It must therefore never import a package that
 // depends on unicode or reflect, such as strings, fmt, encoding/json or the other packages of ssi. That is why it
@@ -18,7 +18,8 @@ import (
 // Bits of api.ExecRequest.Files.
 const (
 	NoStdin     = 1 << 0
-	SplitStderr = 1 << 1
+	SplitStderr = 1 << 1 // only with a terminal: stderr is not that terminal
+	JoinStderr  = 1 << 1 // only without a terminal: stderr is the same file as stdout; older nodes ignore it
 	Background  = 1 << 2 // only with a terminal: the caller is in the background
 	AsSurrogate = 1 << 3 // only to the caller's node: the command should take the caller's identity
 )
@@ -95,11 +96,16 @@ func (c *Command) Params() ([]byte, error) {
 	if c.Surrogate {
 		files |= AsSurrogate
 	}
+	bits, hasTerminal := uint64(0), false
 	if c.Terminal {
-		files |= o.terminal(c.Streams)
+		bits, hasTerminal = o.terminal(c.Streams)
 	}
-	o.number("files", files)
+	if !hasTerminal && sameOutput(c.Streams[1], c.Streams[2]) {
+		bits |= JoinStderr
+	}
+	o.number("files", files|bits)
 	if s := c.Small; s != nil {
+		o.number("file_limit", restoreFileLimit())
 		o.begin("small")
 		o.text("name", s.Name)
 		o.text("no_program", s.NoProgram)
@@ -119,6 +125,43 @@ func IsNull(f *os.File) bool {
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
 	return ok && st.Rdev == null
+}
+
+// sameOutput reports whether it makes no difference to which of two files a program writes. They may be nil.
+func sameOutput(a, b *os.File) (same bool) {
+	rawA, errA := a.SyscallConn()
+	rawB, errB := b.SyscallConn()
+	if errA != nil || errB != nil {
+		return false
+	}
+	_ = rawA.Control(func(fdA uintptr) { // a closed file is not the same as any other
+		_ = rawB.Control(func(fdB uintptr) {
+			same = sameDescription(fdA, fdB) || appends(fdA) && appends(fdB) && sameInode(a, b)
+		})
+	})
+	return same
+}
+
+func sameInode(a, b *os.File) bool {
+	infoA, errA := a.Stat()
+	infoB, errB := b.Stat()
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}
+
+// restoreFileLimit restores the soft RLIMIT_NOFILE with which this process started, and returns 0. If that limit is
+// too low for this program, it returns the limit instead. Package syscall raises the limit and hides the old value,
+// but restores it before the first execve(2), even if that fails.
+func restoreFileLimit() uint64 {
+	const enough = 64
+	var raised, inherited syscall.Rlimit
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &raised) // these two cannot fail
+	_ = syscall.Exec("", nil, nil)
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &inherited)
+	if inherited == raised || inherited.Cur >= enough {
+		return 0
+	}
+	_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &raised) // it is below the hard limit
+	return inherited.Cur
 }
 
 // workingDir prefers the name in PWD, and needs no permission.

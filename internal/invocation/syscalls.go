@@ -23,6 +23,20 @@ func securebits() uint32 {
 	return uint32(bits)
 }
 
+// sameDescription reports whether two descriptors refer to one open file description; see F_DUPFD_QUERY in
+// include/uapi/linux/fcntl.h.
+func sameDescription(a, b uintptr) bool {
+	const query = 1027
+	same, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, a, query, b)
+	return e == 0 && same == 1
+}
+
+// appends reports whether a descriptor has O_APPEND.
+func appends(fd uintptr) bool {
+	flags, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, fd, syscall.F_GETFL, 0)
+	return e == 0 && flags&syscall.O_APPEND != 0
+}
+
 // getRandom fills b, which has at most 256 bytes; see getrandom(2).
 func getRandom(b []byte) error {
 	nr := uintptr(278) // include/uapi/asm-generic/unistd.h

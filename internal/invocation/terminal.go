@@ -28,8 +28,8 @@ func examine(fd uintptr) *terminal {
 }
 
 // terminal adds the field term if stdin and stdout are terminals, or else the field tty if the process has a
-// controlling terminal. It returns bits for the field files.
-func (o *object) terminal(streams [3]*os.File) (files uint64) {
+// controlling terminal. It returns bits for the field files, and whether it has added term.
+func (o *object) terminal(streams [3]*os.File) (files uint64, hasTerm bool) {
 	var all [3]*terminal
 	for i, f := range streams {
 		if raw, err := f.SyscallConn(); err == nil { // f is not nil
@@ -39,7 +39,7 @@ func (o *object) terminal(streams [3]*os.File) (files uint64) {
 	in, out := all[0], all[1]
 	if in == nil || out == nil {
 		o.controllingTerminal(all)
-		return 0
+		return 0, false
 	}
 	o.begin("term")
 	o.modes(in)
@@ -51,7 +51,7 @@ func (o *object) terminal(streams [3]*os.File) (files uint64) {
 	if !in.foreground {
 		files |= Background
 	}
-	return files
+	return files, true
 }
 
 func (o *object) controllingTerminal(streams [3]*terminal) {

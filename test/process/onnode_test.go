@@ -30,6 +30,19 @@ func TestOnNode(t *testing.T) {
 			t.Errorf("stderr in a pipe: %+v", got)
 		}
 	})
+	t.Run("streams that are one file keep their order", func(t *testing.T) {
+		c.For(t).Expect(nil, `cd "$(mktemp -d)"; lines='for i in 1 3 5; do echo $i; echo $((i+1)) >&2; done'
+			onnode -C / 2 sh -c "$lines" 2>&1 | cat; onnode --directory / 2 sh -c "$lines" >f 2>&1
+			onnode -C / 2 sh -c "$lines" >>f 2>>f; cat f`, "^(1\n2\n3\n4\n5\n6\n){3}$")
+	})
+	t.Run("a failed read is not the end of the input", func(t *testing.T) {
+		c.For(t).ExpectStatus(nil, `exec 3</proc/.local/self/mem; onnode -C / 2 cat <&3; echo $?`, 0, "^255\n$",
+			"^onnode: read: input/output error\n$")
+	})
+	t.Run("the limit of open files", func(t *testing.T) {
+		c.For(t).Expect(nil, `ulimit -Sn 200; for how in 2 '--directory / 2' 1 '2 onnode 1'; do for limit in 100 9; do
+			(ulimit -Sn $limit; exec onnode -C / $how sh -c 'ulimit -Sn'); done; done`, "^(100\n9\n){4}$")
+	})
 	t.Run("big data", func(t *testing.T) {
 		c := c.For(t)
 		data := make([]byte, 32<<20)

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -149,7 +150,7 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 	switch {
 	case reply.Here:
 		_ = conn.Close()
-		return nil, &Here{reply.Node}
+		return nil, cmp.Or[error](setFileLimit(req.FileLimit), &Here{reply.Node})
 	case reply.Lasting:
 		l := resumableLink{&resume.Stream{}}
 		s.conn, s.request, req.Incarnations = l, req, reply.Incarnations
@@ -157,6 +158,16 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 	}
 	s.conn = newPlainLink(conn)
 	return s, nil
+}
+
+// setFileLimit sets the soft RLIMIT_NOFILE to api.ExecRequest.FileLimit, for a command that this process executes.
+func setFileLimit(soft uint64) error {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil || soft == 0 {
+		return err
+	}
+	limit.Cur = soft
+	return unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
 }
 
 // submit sends a request to the node daemon until that has passed it on.

@@ -87,7 +87,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Reque
 	if req.Session != (protocol.Session{}) && in.Term == nil {
 		req.TTY = in.TTY
 	}
-	if err := readCallerAttributes(call, req, in.Files&protocol.AsSurrogate != 0); err != nil {
+	if err := readCallerAttributes(call, in, req); err != nil {
 		return nil, errno.New(errno.Other, "", 0, "read the limits of process %d: %w", call.Peer.PID, err)
 	}
 	if err := s.confine(call, in, &req.Spec); err != nil {
@@ -98,7 +98,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Reque
 
 // readCallerAttributes fills in the caller's nice value, resource limits and, for a surrogate, identity. A final check
 // of the pidfd proves that the PID was not reused meanwhile.
-func readCallerAttributes(call *api.Call, req *protocol.Request, isSurrogate bool) error {
+func readCallerAttributes(call *api.Call, in *api.ExecRequest, req *protocol.Request) error {
 	spec := &req.Spec
 	if call.Peer.PID == 0 {
 		// The caller's PID namespace is not visible here, and the calls below would take PID 0 as this process.
@@ -115,22 +115,27 @@ func readCallerAttributes(call *api.Call, req *protocol.Request, isSurrogate boo
 		return err
 	}
 	own, ok := proc.RelativesOf(call.Peer.PID)
-	if isSurrogate && ok && inProcessSpace(&call.Peer) {
+	if in.Files&protocol.AsSurrogate != 0 && ok && inProcessSpace(&call.Peer) {
 		spec.Place, spec.Ignored = protocol.IdentityOf(call.Peer.PID, &own), ignoredBy(call)
 	}
 	spec.Nice = int8(20 - prio) // the system call returns 20-nice
 	if spec.Limits, err = proc.LimitsOf(pid); err != nil {
 		return err
 	}
-	if ok {
+	switch {
+	case !ok || len(spec.Limits) <= unix.RLIMIT_NOFILE: // the caller has exited
+	case in.FileLimit != 0:
+		files := &spec.Limits[unix.RLIMIT_NOFILE]
+		files.Cur = min(in.FileLimit, files.Max)
+	default:
 		restoreFileLimit(own.Parent, spec.Limits)
 	}
 	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
 }
 
 // restoreFileLimit undoes a change that Go's package syscall (rlimit.go) makes in a client: it raises the soft
-// RLIMIT_NOFILE to one below the hard limit, and hides the old value. The parent still has that value, unless it set a
-// limit only for the client.
+// RLIMIT_NOFILE to one below the hard limit. onnode restores the limit or reports it, but other clients do not. Their
+// parent still has the old value, unless it set a limit only for the client.
 func restoreFileLimit(by int32, limits []proc.Rlimit) {
 	parent, err := proc.LimitsOf(int(by))
 	if err != nil || len(parent) != len(limits) {

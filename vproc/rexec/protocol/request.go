@@ -21,6 +21,7 @@ import (
 const (
 	NoStdin     = invocation.NoStdin
 	SplitStderr = invocation.SplitStderr
+	JoinStderr  = invocation.JoinStderr
 	Background  = invocation.Background
 	AsSurrogate = invocation.AsSurrogate
 	hasSession  = 1 << 6 // only between nodes: a Session follows

@@ -32,7 +32,7 @@ type SenderConfig struct {
 	AsUser     func(func())                      // runs a function with the caller's credentials
 	Record     func(func(*protocol.Progress))    // updates the caller's journal
 	Abandoned  func() bool                       // reports whether other processes may be using the input by now
-	Fail       func(error)                       // ends the caller, after persist.ErrUnknown
+	Fail       func(error)                       // ends the caller, if input would be lost
 }
 
 // Sender sends a caller's standard input to the command.
@@ -156,7 +156,7 @@ func (in *Sender) sendUnsent() bool {
 // send sends a KindStdin frame unless it is empty, and then EOF if the read has failed. It reports whether more may be
 // sent.
 func (in *Sender) send(frame []byte, peeked bool, readErr error) bool {
-	if errors.Is(readErr, persist.ErrUnknown) { // the command must not see a false EOF
+	if in.losesData(readErr) { // the command must not see a false EOF
 		in.Fail(readErr)
 		return false
 	}
@@ -167,6 +167,17 @@ func (in *Sender) send(frame []byte, peeked bool, readErr error) bool {
 		_ = in.Write(protocol.Frame(protocol.KindStdinEOF), false) // the reader notices a lost link
 	}
 	return readErr == nil
+}
+
+// losesData reports whether the input may continue after a read error. Other errors must not end the caller, because
+// the command may never read: a directory or a write-only file has no input, and a socket may have lost its peer.
+func (in *Sender) losesData(err error) bool {
+	e, failed := errors.AsType[unix.Errno](err)
+	if !failed || in.File == nil || e == unix.EBADF || e == unix.EINTR {
+		return errors.Is(err, persist.ErrUnknown)
+	}
+	info, err := in.File.Stat() // it fails if the file system does
+	return err != nil || info.Mode().IsRegular() || info.Mode().Type() == os.ModeDevice
 }
 
 // skip waits for the command to read the bytes that were sent, and removes those that it read from the pipe. It

@@ -24,7 +24,7 @@ type Files struct {
 	Term    *os.File // the terminal's master; the same file as in and Out
 	in      *os.File // nil: the command's stdin is /dev/null
 	Out     *os.File
-	Err     *os.File // nil: stderr goes to the terminal
+	Err     *os.File // nil: stderr goes to the terminal, or to Out
 	Control net.Conn // to the session leader; nil without a terminal
 	TTY     *CommandTTY
 	User    *TerminalUser // the command's share of Term or TTY, or nil
@@ -77,6 +77,8 @@ func (c *CommandIO) Open() (err error) {
 		case i == 0 || err != nil:
 		case terminals>>i&1 != 0:
 			f.Child[i], err = f.TTY.dup()
+		case i == 2 && req.Files&protocol.JoinStderr != 0:
+			f.Child[2] = f.Child[1]
 		default:
 			f.Child[i], *ours, err = pipe(req, false)
 		}
@@ -137,7 +139,7 @@ func pipe(req *protocol.Request, read bool) (theirs, ours *os.File, err error) {
 	return os.NewFile(uintptr(child), "|"), os.NewFile(uintptr(mine), "|"), nil
 }
 
-// CloseChild closes the files in Child, where the terminal may occur three times.
+// CloseChild closes the files in Child, where one may occur several times.
 func (f *Files) CloseChild() {
 	CloseAll(f.Child...)
 	f.Child = nil
