@@ -27,6 +27,7 @@
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <err.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <linux/userfaultfd.h>
 #include <netdb.h>
@@ -275,7 +276,10 @@ static void levelled(int count)
 	shell("cp /srv/moves /srv/job && echo /srv/job >/cluster/etc/loadlevellist");
 	for (long i = 2 * sysconf(_SC_NPROCESSORS_ONLN); i > 0; i--)
 		if (!must(fork(), "fork")) {
-			prctl(PR_SET_PDEATHSIG, SIGKILL), close(1), close(2);
+			prctl(PR_SET_PDEATHSIG, SIGKILL), close(1), close(2), setsid();
+			/* SCHED_IDLE counts only within a session's autogroup, if the kernel has those; see sched(7). */
+			for (int fd = open("/proc/self/autogroup", O_WRONLY); fd >= 0 && write(fd, "19", 2) < 0 && errno == EAGAIN;)
+				;
 			for (sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0});;)
 				;
 		}
