@@ -30,7 +30,7 @@ func (r *Record) Capture(call sys.Call, data []byte, fds ...int) (int, error) {
 	set := []*os.File{memory, os.NewFile(uintptr(ends[0]), "record")}
 	defer CloseAll(set)
 	if err = errors.Join(err, sendRights(ends[1], fds...)); err == nil {
-		err = r.put(set)
+		err = r.putMessage(message{files: set})
 	}
 	if err != nil {
 		return -1, fmt.Errorf("store a record: %w", err)

@@ -3,6 +3,7 @@ package keeper
 import (
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -14,6 +15,13 @@ import (
 
 // A record keeps its latest contents, in order, across two restarts. Drop closes its files.
 func TestRecord(t *testing.T) {
+	t.Run("in the message", func(t *testing.T) { testRecord(t, strings.Repeat("x", maxData), MaxSet) })
+	t.Run("much data", func(t *testing.T) { testRecord(t, strings.Repeat("x", maxData+1), 1) })
+	t.Run("no data", func(t *testing.T) { testRecord(t, "", 1) })
+	t.Run("many files", func(t *testing.T) { testRecord(t, "new", 3*MaxSet+1) })
+}
+
+func testRecord(t *testing.T, text string, count int) {
 	c, far := pair(t, func(proc.Exit) {})
 	done := make(chan struct{})
 	go func() { defer close(done); keepOne(far) }()
@@ -24,17 +32,17 @@ func TestRecord(t *testing.T) {
 
 	s, err := c.Records("records", func(*Record, []byte, []*os.File) { t.Error("a new store has a record") })
 	testkit.Must(t, err)
-	r, fds := s.NewRecord(), append(slices.Repeat([]int{int(reader.Fd())}, 3*MaxSet), int(writer.Fd()))
+	r, fds := s.NewRecord(), append(slices.Repeat([]int{int(reader.Fd())}, count-1), int(writer.Fd()))
 	testkit.Must(t, r.Store([]byte("old")))
-	testkit.Must(t, r.Store([]byte("new"), fds...))
+	testkit.Must(t, r.Store([]byte(text), fds...))
 	testkit.Must(t, writer.Close())
 	for range 2 {
 		crash(s, []*Box{r.box})
 		found := 0
 		s, err = c.Records("records", func(recovered *Record, data []byte, files []*os.File) {
 			defer CloseAll(files)
-			if r, found = recovered, found+1; string(data) != "new" || len(files) != len(fds) {
-				t.Fatalf("got %q and %d files, want \"new\" and %d", data, len(files), len(fds))
+			if r, found = recovered, found+1; string(data) != text || len(files) != len(fds) {
+				t.Fatalf("got %d bytes and %d files, want %d and %d", len(data), len(files), len(text), len(fds))
 			}
 			_, err := files[len(files)-1].WriteString("x")
 			testkit.Must(t, err)

@@ -17,19 +17,28 @@ const storeUID = 4294967000
 
 // sendRights queues descriptors on a socket, in messages of up to MaxSet.
 func sendRights(socket int, fds ...int) error {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	// setresuid(2) also resets the file system UID. It fails in a user namespace that lacks storeUID.
-	fsuid, _ := unix.SetfsuidRetUid(-1)
-	if len(fds) > 0 && fsuid == 0 && unix.Getuid() == 0 && unix.Geteuid() == 0 && setRealUID(storeUID) {
-		defer setRealUID(0) // always permitted, because that is the effective UID
-	}
 	for some := range slices.Chunk(fds, MaxSet) {
-		if err := unix.Sendmsg(socket, []byte{0}, unix.UnixRights(some...), nil, 0); err != nil {
+		if err := sendMessage(socket, nil, some); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// sendMessage queues one message on a socket. It starts with a zero byte, so that it is never empty.
+func sendMessage(socket int, data []byte, fds []int) error {
+	data = append([]byte{0}, data...)
+	if len(fds) == 0 {
+		return unix.Send(socket, data, 0)
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	// setresuid(2) also resets the file system UID. It fails in a user namespace that lacks storeUID.
+	fsuid, _ := unix.SetfsuidRetUid(-1)
+	if fsuid == 0 && unix.Getuid() == 0 && unix.Geteuid() == 0 && setRealUID(storeUID) {
+		defer setRealUID(0) // always permitted, because that is the effective UID
+	}
+	return unix.Sendmsg(socket, data, unix.UnixRights(fds...), nil, 0)
 }
 
 // setRealUID changes the real UID of this thread only.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 
@@ -32,6 +33,15 @@ type Box struct {
 // MaxSet is how many files a set has.
 const MaxSet = 20
 
+// maxData is the maximum size of the data in a message.
+const maxData = 4 << 10
+
+// message is the content of a Box. Only a Record has data.
+type message struct {
+	data  []byte
+	files []*os.File
+}
+
 // NewShelf makes an empty one, which lasts as long as this process.
 func NewShelf() (*Shelf, error) {
 	ends, err := queue()
@@ -52,14 +62,18 @@ func (c *Client) Replace(name string, s *Shelf, take func([]*os.File)) error {
 
 // EachSet is the first half of Replace. PID 1 continues to keep the sets.
 func (c *Client) EachSet(name string, take func([]*os.File)) error {
+	return c.eachMessage(name, func(m message) { take(m.files) })
+}
+
+func (c *Client) eachMessage(name string, take func(message)) error {
 	if old, err := c.Take(name); err == nil {
-		for _, box := range slices.Concat(peek(old)...) {
-			sets := peek(box)
-			for ; len(sets) > 1; sets = sets[1:] { // the daemon died in Box.Replace
-				CloseAll(sets[0])
+		for _, box := range peekFiles(old) {
+			messages := peek(box)
+			for ; len(messages) > 1; messages = messages[1:] { // the daemon died in Box.Replace
+				CloseAll(messages[0].files)
 			}
-			if len(sets) > 0 {
-				take(sets[0])
+			if len(messages) > 0 {
+				take(messages[0])
 			}
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -82,15 +96,23 @@ func queue() (ends [2]int, err error) {
 	return ends, err
 }
 
-// peek returns the files of each message in the queue of a socket, where they stay. It closes the socket.
-func peek(socket *os.File) (sets [][]*os.File) {
+// peekFiles returns the files of all results of peek.
+func peekFiles(socket *os.File) (files []*os.File) {
+	for _, m := range peek(socket) {
+		files = append(files, m.files...)
+	}
+	return files
+}
+
+// peek returns the messages with data or files in the queue of a socket, where they stay. It closes the socket.
+func peek(socket *os.File) (messages []message) {
 	defer func() { _ = socket.Close() }()
 	_ = sys.Control(socket, func(fd int) error {
-		oob := make([]byte, unix.CmsgSpace(4*MaxSet))
+		data, oob := make([]byte, 1+maxData), make([]byte, unix.CmsgSpace(4*MaxSet))
 		for err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, 0); err == nil; {
 			var size, n int
-			size, n, _, _, err = unix.Recvmsg(fd, make([]byte, 1), oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
-			if size == 0 { // see Record.Capture
+			size, n, _, _, err = unix.Recvmsg(fd, data, oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
+			if size <= 0 { // for 0, see Record.Capture
 				break
 			}
 			fds, _ := sys.Rights(oob[:max(n, 0)])
@@ -98,22 +120,34 @@ func peek(socket *os.File) (sets [][]*os.File) {
 			for _, fd := range fds {
 				files = append(files, os.NewFile(uintptr(fd), "kept"))
 			}
-			if len(files) > 0 {
-				sets = append(sets, files)
+			if size > 1 || len(files) > 0 {
+				messages = append(messages, message{slices.Clone(data[1:size]), files})
 			}
 		}
 		return nil
 	})
-	return sets
+	return messages
 }
 
 // Put keeps duplicates of files.
 func (s *Shelf) Put(files ...*os.File) (*Box, error) {
+	fds, err := descriptors(files)
+	if err != nil {
+		return nil, err
+	}
+	defer runtime.KeepAlive(files)
+	return s.PutFDs(fds...)
+}
+
+// PutFDs is like Put for descriptors.
+func (s *Shelf) PutFDs(fds ...int) (*Box, error) { return s.put(nil, fds) }
+
+func (s *Shelf) put(data []byte, fds []int) (*Box, error) {
 	b, err := s.box()
 	if err != nil {
 		return nil, fmt.Errorf("store files: %w", err)
 	}
-	if err := b.send(files); err != nil {
+	if err := b.send(data, fds); err != nil {
 		b.Drop()
 		return nil, err
 	}
@@ -122,31 +156,43 @@ func (s *Shelf) Put(files ...*os.File) (*Box, error) {
 
 // Replace atomically replaces the files in the box. After an error, the box is unchanged.
 func (b *Box) Replace(files ...*os.File) error {
-	err := b.send(files)
+	fds, err := descriptors(files)
+	if err != nil {
+		return err
+	}
+	defer runtime.KeepAlive(files)
+	return b.ReplaceFDs(fds...)
+}
+
+// ReplaceFDs is like Replace for descriptors.
+func (b *Box) ReplaceFDs(fds ...int) error { return b.replace(nil, fds) }
+
+func (b *Box) replace(data []byte, fds []int) error {
+	err := b.send(data, fds)
 	if err == nil {
 		b.discard()
 	}
 	return err
 }
 
-func (b *Box) send(files []*os.File) (err error) {
-	if len(files) > MaxSet {
-		return fmt.Errorf("store files: %d in one set; the limit is %d", len(files), MaxSet)
-	}
-	if len(files) == 0 { // discard expects a message
-		return unix.Send(b.ends[1], []byte{0}, 0)
-	}
-	fds := make([]int, len(files))
-	for i, f := range files {
-		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
-	}
-	if err == nil {
-		err = sendRights(b.ends[1], fds...)
-	}
-	if err != nil {
+func (b *Box) send(data []byte, fds []int) error {
+	if len(fds) > MaxSet {
+		return fmt.Errorf("store files: %d in one set; the limit is %d", len(fds), MaxSet)
+	} else if err := sendMessage(b.ends[1], data, fds); err != nil {
 		return fmt.Errorf("store files: %w", err)
 	}
 	return nil
+}
+
+// descriptors returns those of files without changing their mode, as os.File.Fd would.
+func descriptors(files []*os.File) ([]int, error) {
+	fds := make([]int, len(files))
+	for i, f := range files {
+		if err := sys.Control(f, func(fd int) error { fds[i] = fd; return nil }); err != nil {
+			return nil, fmt.Errorf("store files: %w", err)
+		}
+	}
+	return fds, nil
 }
 
 // discard removes the oldest message. The kernel closes the descriptors that a reader does not take; see unix(7).
