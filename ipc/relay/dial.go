@@ -93,6 +93,7 @@ func (l *Link) ask(ctx context.Context) (*relaypb.Answer, error) {
 
 // answer serves the stream of a Dial.
 func (r *Relay) answer(ctx context.Context, from ics.Remote, header []byte, s ics.Stream) {
+	sys.GrowStack()
 	var request relaypb.Request
 	if proto.Unmarshal(header, &request) != nil {
 		return

@@ -54,7 +54,11 @@ func Connect(c Call, name string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	if connectSurrogate(c.Who, fd, name) {
+	var kept *errands
+	if c.Setup != nil {
+		kept = &c.Setup.relay.errands
+	}
+	if kept.connect(c.Who, fd, name) {
 		return fd, nil
 	}
 	address := addressOf(name)

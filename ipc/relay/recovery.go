@@ -38,11 +38,15 @@ func (l *Link) newJournal(e End) (*journal.Journal, error) {
 	if err != nil {
 		return nil, err
 	}
-	size := maxDatagram
-	if l.call.Type == 0 || l.call.Type == unix.SOCK_STREAM {
-		size = chunk
+	var j *journal.Journal
+	switch {
+	case l.call.Type == unix.SOCK_STREAM && !l.relay.migrates:
+		j, err = l.relay.journals.Create(description, chunk)
+	case l.call.Type == unix.SOCK_STREAM || l.call.Type == 0:
+		j, err = journal.Create(description, chunk)
+	default:
+		j, err = journal.Create(description, maxDatagram)
 	}
-	j, err := journal.Create(description, size)
 	if err != nil {
 		return nil, err
 	}

@@ -1,11 +1,14 @@
 package rexec
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -37,19 +40,33 @@ func (sc *surrogateCalls) lookup(pid int32) (p *surrogate.Process) {
 	return nil
 }
 
-// serveSocketCall makes a surrogate call listen(2) or connect(2) for iod; see usock.Errand.
-func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
+// serveSocketCalls makes surrogates call listen(2) or connect(2) for iod; see usock.Errand. busy is called with 1
+// before each call, and with -1 after it.
+func (sc *surrogateCalls) serveSocketCalls(conn *net.UnixConn, busy func(int32)) {
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(protocol.OpenTimeout))
+	defer context.AfterFunc(sc.ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 	var e usock.Errand
 	text, oob := make([]byte, binary.Size(e)), make([]byte, unix.CmsgSpace(2*4))
-	n, oobn, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(text, oob)
-	fds, _ := sys.Rights(oob[:max(oobn, 0)])
-	defer usock.CloseAll(fds)
-	if err != nil || !wire.Decode(text[:n], &e) || len(fds) == 0 || int(e.Size) > len(e.Address) {
-		return
+	for valid := true; valid; {
+		n, oobn, _, _, err := conn.ReadMsgUnix(text, oob)
+		fds, _ := sys.Rights(oob[:max(oobn, 0)])
+		if valid = err == nil && wire.Decode(text[:n], &e) && len(fds) > 0 && int(e.Size) <= len(e.Address); valid {
+			busy(1)
+			sc.socketCall(conn, &e, fds)
+			busy(-1)
+		}
+		usock.CloseAll(fds)
 	}
-	done := func() { _, _ = conn.Write([]byte{0}) } // without this answer, iod makes the call itself
+}
+
+// socketCall answers one errand. After a failure, iod makes the call itself.
+func (sc *surrogateCalls) socketCall(conn net.Conn, e *usock.Errand, fds []int) {
+	var once sync.Once
+	answer := func(text string) {
+		once.Do(func() { _, _ = io.WriteString(protocol.TimeoutConn{Conn: conn}, text) }) // the next read fails too
+	}
+	defer answer(usock.ErrandFailed)
+	done := func() { answer(usock.ErrandDone) }
 	switch p := sc.lookup(e.PID); {
 	case p == nil:
 	case e.Backlog != 0:

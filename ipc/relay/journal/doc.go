@@ -5,6 +5,7 @@
 // calls whose results outlive the caller; see docs/decisions/0062-ipc-survives-iod.md.
 //
 //	journal.go    the file and the stored descriptors
+//	pool.go       reuse of files
 //	outbound.go   reading from the program, and the log of frames that the other node has not delivered
 //	inbound.go    writing to the program
 //	queue.go      data that a pipe without readers did not take
@@ -14,7 +15,7 @@
 // # Goroutines and locks
 //
 // The package has no goroutines. One goroutine at a time may read from the program and append to the log, and one may
-// write to it. Journal.mu and Journal.storing are leaf locks.
+// write to it. Journal.mu and Pool.mu are leaf locks; Journal.storing precedes the latter.
 //
 // # Limits
 //

@@ -68,6 +68,7 @@ type Journal struct {
 	mem, buffer, log []byte
 	head             *header
 	stage            [2]int // a private pipe; -1 for sockets
+	pool             *Pool  // takes the file after Close; may be nil
 
 	mu sync.Mutex // guards head.in, head.out and changes of head.acked
 
@@ -79,18 +80,28 @@ type Journal struct {
 func Create(description []byte, bufferSize int) (j *Journal, err error) {
 	j = &Journal{stage: [2]int{-1, -1}}
 	if j.file, err = sys.MemoryFile("ssi-relay", 0, nil); err == nil {
-		_, err = j.file.WriteAt(description, int64(mappedSize(bufferSize)))
-	}
-	if err == nil {
 		err = errors.Join(j.lock(), j.mapMemory(bufferSize))
 	}
 	if err != nil {
-		j.Close()
-		return nil, fmt.Errorf("create the journal: %w", err)
+		err = fmt.Errorf("create the journal: %w", err)
+	} else {
+		err = j.describe(description)
 	}
-	j.head.version, j.head.bufferSize = formatVersion, int64(bufferSize)
-	j.head.descriptionSize = int64(len(description))
+	if err != nil {
+		j.Close()
+		return nil, err
+	}
 	return j, nil
+}
+
+// describe fills in the header of an unused file. Writing the description extends the file over the mapping.
+func (j *Journal) describe(description []byte) error {
+	if _, err := j.file.WriteAt(description, int64(len(j.mem))); err != nil {
+		return fmt.Errorf("create the journal: %w", err)
+	}
+	j.head.version, j.head.bufferSize = formatVersion, int64(len(j.buffer))
+	j.head.descriptionSize = int64(len(description))
+	return nil
 }
 
 func mappedSize(bufferSize int) int { return align + 2*bufferSize + Window + overhead }
@@ -190,19 +201,17 @@ func (j *Journal) TryRecover() error {
 }
 
 // Store puts the Journal and duplicates of files on a shelf. If old is not nil, it leaves the shelf in the same step.
-func (j *Journal) Store(shelf *keeper.Shelf, files Files, old *Journal) error {
+func (j *Journal) Store(shelf *keeper.Shelf, files Files, old *Journal) (err error) {
 	if old != nil {
 		old.storing.Lock()
 		j.box, old.box = old.box, nil
 		old.storing.Unlock()
 	}
-	return j.withSet(files, func(set ...*os.File) (err error) {
-		if j.box != nil {
-			return j.box.Replace(set...)
-		}
-		j.box, err = shelf.Put(set...)
-		return err
-	})
+	if j.box != nil {
+		return j.box.ReplaceFDs(j.set(files)...)
+	}
+	j.box, err = shelf.PutFDs(j.set(files)...)
+	return err
 }
 
 // Release removes Files.End from the store, and sets Files.Kept. After an error, nothing is stored.
@@ -212,29 +221,22 @@ func (j *Journal) Release(kept int) (err error) {
 	if j.box == nil {
 		return nil
 	}
-	if err = j.withSet(Files{-1, kept}, j.box.Replace); err != nil {
+	if err = j.box.ReplaceFDs(j.set(Files{-1, kept})...); err != nil {
 		j.box.Drop()
 		j.box = nil
 	}
 	return err
 }
 
-// withSet calls store with the set of files. The memory file is the placeholder for missing ones.
-func (j *Journal) withSet(files Files, store func(...*os.File) error) error {
-	set := []*os.File{j.file}
-	for _, fd := range []int{files.End, files.Kept, j.stage[0], j.stage[1]} {
-		f := j.file
-		if fd >= 0 {
-			own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
-			if err != nil {
-				return err
-			}
-			f = os.NewFile(uintptr(own), "relayed")
-			defer func() { _ = f.Close() }()
+// set returns the descriptors that are stored. The memory file is the placeholder for missing ones.
+func (j *Journal) set(files Files) []int {
+	set := []int{j.fd(), files.End, files.Kept, j.stage[0], j.stage[1]}
+	for i, fd := range set {
+		if fd < 0 {
+			set[i] = j.fd()
 		}
-		set = append(set, f)
 	}
-	return store(set...)
+	return set
 }
 
 // Close removes the Journal from the store and frees it. It does nothing on a nil Journal.
@@ -248,7 +250,10 @@ func (j *Journal) Close() {
 		j.box.Drop()
 		j.box = nil
 	}
-	_, _, _, _ = unix.Munmap(j.mem), j.file.Close(), unix.Close(j.stage[0]), unix.Close(j.stage[1])
+	pool := j.pool
+	if j.pool = nil; !pool.put(j) {
+		_, _, _, _ = unix.Munmap(j.mem), j.file.Close(), unix.Close(j.stage[0]), unix.Close(j.stage[1])
+	}
 }
 
 // free returns a range of the file to the kernel. It then reads as zeros.
