@@ -40,6 +40,7 @@ func (p *Process) ShedSoon(name string) {
 }
 
 func (t *tracee) shed(name string, keep []int) error {
+	t.closeChannel()
 	for which := range 3 {
 		_, _ = t.call(unix.SYS_SETITIMER, which, inject.Bytes(unix.Itimerval{}), 0)
 	}
@@ -91,6 +92,7 @@ func (t *tracee) take(fd int, name string) (*os.File, error) {
 func (p *Process) Fork(pid int, orphan bool, asRoot, asUser string) error {
 	name, _ := proc.File(p.PID, "comm") // else it was killed
 	return p.do(func(t *tracee) error {
+		t.closeChannel()
 		user, err := t.call(unix.SYS_GETEUID)
 		if err = cmp.Or(err, t.execute(asRoot)); err != nil {
 			return err

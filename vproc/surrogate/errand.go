@@ -41,36 +41,66 @@ func (p *Process) Listen(fd, backlog int, done func()) error {
 	})
 }
 
-// borrowing has it make a call with up to two descriptors of this process. call gets its numbers for them.
+// channel is a pair of sockets that passes descriptors to a surrogate. It stays open after the first call that needs
+// it, because creating it costs two stops.
+type channel struct {
+	ours, theirs int
+	lent         []int // the numbers that received descriptors get
+}
+
+// maxLent is the maximum number of descriptors for one call.
+const maxLent = 2
+
+func (t *tracee) openChannel() error {
+	free := t.freeNumbers(1 + maxLent)
+	if _, err := t.call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_SEQPACKET, 0, make([]byte, 8)); err != nil {
+		return err
+	}
+	ours, err := unix.PidfdGetfd(t.pidfd, free[1], 0)
+	_, _ = t.call(unix.SYS_CLOSE, free[1]) // fails only if the surrogate has ended
+	if t.channel = (&channel{ours: ours, theirs: free[0], lent: free[1:]}); err != nil {
+		t.closeChannel()
+	}
+	return err
+}
+
+// closeChannel must precede anything else that changes the surrogate's descriptors for good.
+func (t *tracee) closeChannel() {
+	if c := t.channel; c != nil {
+		if t.channel = nil; !t.over {
+			_, _ = t.call(unix.SYS_CLOSE, c.theirs) // fails only if the surrogate has ended
+		}
+		_ = unix.Close(c.ours)
+	}
+}
+
+// borrowing has it make a call with up to maxLent descriptors of this process. call gets its numbers for them.
 func (p *Process) borrowing(fds []int, done func(), call func(s *script, lent []int) step) error {
 	return p.do(func(t *tracee) error {
-		free := p.freeNumbers(2 + len(fds))
-		if _, err := t.call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_SEQPACKET, 0, make([]byte, 8)); err != nil {
-			return err
+		if len(fds) > maxLent {
+			return unix.EINVAL
+		} else if t.channel == nil {
+			if err := t.openChannel(); err != nil {
+				return err
+			}
 		}
-		ours, err := unix.PidfdGetfd(t.pidfd, free[1], 0)
-		defer func() { _ = unix.Close(ours) }()
-		rights := unix.UnixRights(fds...)
-		if err == nil {
-			err = unix.Sendmsg(ours, nil, rights, nil, unix.MSG_DONTWAIT)
-		}
-		s := t.newScript()
+		c, s, rights := t.channel, t.newScript(), unix.UnixRights(fds...)
 		// A struct msghdr without name and data.
 		message := s.place(inject.Bytes([7]int64{4: s.place(rights), 5: int64(len(rights))}))
-		s.steps = []step{{unix.SYS_RECVMSG, int64(free[0]), message, unix.MSG_DONTWAIT}, call(s, free[2:])}
-		for _, fd := range slices.Backward(free) { // the last hangs up on ours
+		s.steps = []step{{unix.SYS_RECVMSG, int64(c.theirs), message, unix.MSG_DONTWAIT}, call(s, c.lent)}
+		for _, fd := range c.lent[:len(fds)] {
 			s.steps = append(s.steps, step{unix.SYS_CLOSE, int64(fd)})
 		}
+		s.steps = append(s.steps, step{unix.SYS_WRITE, int64(c.theirs), message, 1})
+		err := unix.Sendmsg(c.ours, nil, rights, nil, unix.MSG_DONTWAIT)
 		if err == nil {
 			err = t.startScript(s)
 		}
 		if err != nil {
-			for _, fd := range free {
-				_, _ = t.call(unix.SYS_CLOSE, fd)
-			}
+			t.closeChannel()
 			return err
 		}
-		if err = t.awaitScript(s, ours); err == nil {
+		if err = t.awaitScript(s, c.ours); err == nil {
 			err = cmp.Or(s.steps[0].err(), s.steps[1].err())
 		}
 		if err == nil {

@@ -23,7 +23,7 @@ func newSocket(t *testing.T) int {
 }
 
 // Both ends of a connection see the surrogate as their peer, also while it is stopped and continued. It keeps no
-// descriptor, and stops only a few times for each call.
+// descriptor of a call, and stops only a few times for each.
 func TestErrands(t *testing.T) {
 	pid, _ := begin(t)
 	p, listener, name := hold(t, pid), newSocket(t), fmt.Sprint("errand", pid)
@@ -48,7 +48,7 @@ func TestErrands(t *testing.T) {
 			}
 		}
 	}
-	const rounds, maxStops = 100, 8
+	const rounds, maxStops = 100, 6
 	switches := statusNumber(pid, "voluntary_ctxt_switches")
 	for range rounds {
 		connect()
@@ -62,7 +62,10 @@ func TestErrands(t *testing.T) {
 		connect()
 		testkit.Must(t, <-sent)
 	}
-	if after := fds(); !slices.Equal(before, after) || done != 1+2*rounds {
+	if after := fds(); len(after) != len(before)+1 || done != 1+2*rounds {
 		t.Errorf("descriptors %v became %v; %d successes", before, after, done)
+	}
+	if p.Release(); !slices.Equal(before, fds()) {
+		t.Errorf("descriptors %v became %v after the release", before, fds())
 	}
 }

@@ -182,6 +182,7 @@ func (p *Process) Next(stop <-chan struct{}) ([]byte, error) {
 // Release ends the tracing. Its signals are blocked then, and wait for who holds it next.
 func (p *Process) Release() {
 	_ = p.do(func(t *tracee) error {
+		t.closeChannel()
 		t.over = true
 		return errors.Join(t.aim(sysPause, [6]uint64{}), unix.PtraceDetach(p.PID))
 	})

@@ -89,11 +89,11 @@ func (t *tracee) startScript(s *script) error {
 	return unix.PtraceCont(t.PID, 0)
 }
 
-// awaitScript waits until the last step has closed the peer of a socket, and then reads the results of the others.
+// awaitScript waits until the last step has written a message to a socket, and then reads the results of the others.
 // The surrogate is not stopped afterwards.
 func (t *tracee) awaitScript(s *script, socket int) error {
 	for {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(socket)}}, stopCheck)
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(socket), Events: unix.POLLIN}}, stopCheck)
 		if n > 0 {
 			break
 		} else if err != nil && !errors.Is(err, unix.EINTR) {
@@ -108,6 +108,9 @@ func (t *tracee) awaitScript(s *script, socket int) error {
 			return err
 		}
 		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and the next wait tells
+	}
+	if n, _ := sys.Read(socket, make([]byte, 1)); n != 1 {
+		return ErrEnded
 	}
 	results := make([]byte, binary.Size(s.steps))
 	if sys.ReadMemory(t.PID, s.at+scriptRoom, results) != len(results) {

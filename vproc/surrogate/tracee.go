@@ -32,6 +32,7 @@ type tracee struct {
 	stops     int         // how often it has
 	deliver   unix.Signal // when it goes on
 	dying     func()      // see BeforeDeath
+	channel   *channel    // nil until a call needs it
 
 	raised, replacement unix.Signal // see raise
 	expectsContinue     bool        // the surrogate was continued, and that SIGCONT has not been delivered
@@ -104,6 +105,7 @@ func (t *tracee) filtered(is bool) error {
 // run lets it sleep and carries out orders until it is over.
 func (t *tracee) run() {
 	defer func() { _ = unix.Close(t.pidfd) }()
+	defer t.closeChannel()
 	for t.sleep(); !t.over; {
 		select {
 		case order := <-t.orders:
