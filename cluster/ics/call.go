@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/lazy"
 )
 
 // Call makes a unary call to a node, this one too; without a deadline in ctx it
@@ -18,9 +19,9 @@ func (t *Transport) Call(ctx context.Context, n id.Node, method string, req, rep
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		var cancel context.CancelFunc
-		deadline = time.Now().Add(t.limits.CallTimeout)
-		ctx, cancel = context.WithDeadline(ctx, deadline)
+		ctx, cancel = lazy.WithTimeout(ctx, t.limits.CallTimeout)
 		defer cancel()
+		deadline, _ = ctx.Deadline()
 	}
 	return t.converse(ctx, n, method, req, milliseconds(time.Until(deadline)), nil, func(b []byte) error {
 		if err := proto.Unmarshal(b, reply); err != nil {
@@ -126,19 +127,10 @@ func (cc *clientConn) unask(cl *call) {
 
 // follow waits for what comes until the end of the call.
 func (cc *clientConn) follow(ctx context.Context, l *life, cl *call, take, last func([]byte) error) error {
-	defer context.AfterFunc(l.ctx, cc.interrupt)()
-	defer context.AfterFunc(ctx, cc.interrupt)()
 	taken := 0 // and not yet given back as credit
 	for {
-		select {
-		case <-cl.wake:
-		case <-cc.reading.turn:
-			cc.readFor(ctx, l, cl)
-			continue
-		case <-ctx.Done():
-			return contextError(ctx.Err(), cc.c.peer)
-		case <-l.ctx.Done():
-			return context.Cause(l.ctx)
+		if err := cc.await(ctx, l, cl); err != nil {
+			return err
 		}
 		cc.mu.Lock()
 		items, ended, reply, err := cl.items, cl.ended, cl.reply, cl.err

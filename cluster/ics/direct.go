@@ -29,6 +29,8 @@ type direct struct {
 	polled   bool         // the poller has woken the reader, whose thread was the poller's
 	yields   bool         // then it has another thread poll before it waits in the kernel
 	deadline atomic.Int64 // of writes, in ns since 1970; 0: none
+
+	beforeWait func() // if set, Read calls it before it waits by the poller; belongs to the reader
 }
 
 // newDirect takes the place of tcp, and closes it. tcp is as it was if there is no room for two more descriptors.
@@ -114,6 +116,9 @@ func (d *direct) Read(b []byte) (int, error) {
 
 // wait waits by the poller until there is something to read.
 func (d *direct) wait() error {
+	if d.beforeWait != nil {
+		d.beforeWait()
+	}
 	armed := false
 	var err error
 	closed := d.raw.Control(func(fd uintptr) {

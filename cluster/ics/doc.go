@@ -20,7 +20,8 @@
 // its frame directly to the TLS connection. A caller reads its own reply, and any replies for other callers that
 // arrive first (reading.go). A unary handler runs in the goroutine that read the request; after a few milliseconds
 // another goroutine takes over reading (internal/relief). A reader blocks in the kernel for a millisecond before it
-// falls back to Go's poller (direct.go). Hasten enables the same way of reading for a stream of small messages.
+// falls back to Go's poller (direct.go). Hasten enables the same way of reading for a stream of small messages. A call
+// starts its timers and watches its contexts only when it has to wait for the poller (internal/lazy).
 //
 // A background goroutine (eager) writes any data that the kernel does not accept immediately, so a stalled link
 // cannot delay a call beyond its deadline. Frames are not interleaved: a frame of MaxCall bytes delays the others

@@ -65,15 +65,53 @@ func (cc *clientConn) readOne() (ok bool) {
 	return true
 }
 
-// readFor reads until something came for cl, or one of the others is done.
+// await waits until something has come for cl. If the answer is quick, it does not call ctx.Done; see package lazy.
+func (cc *clientConn) await(ctx context.Context, l *life, cl *call) error {
+	select {
+	case <-cc.reading.turn:
+		cc.readFor(ctx, l, cl)
+	default:
+	}
+	for len(cl.wake) == 0 {
+		select {
+		case <-cl.wake:
+			return nil
+		case <-cc.reading.turn:
+			cc.readFor(ctx, l, cl)
+		case <-ctx.Done():
+			return contextError(ctx.Err(), cc.c.peer)
+		case <-l.ctx.Done():
+			return context.Cause(l.ctx)
+		}
+	}
+	<-cl.wake // only this goroutine receives from it
+	return nil
+}
+
+// readFor reads until something came for cl, or one of the others is done. It gives the turn back.
 func (cc *clientConn) readFor(ctx context.Context, l *life, cl *call) {
+	defer func() { cc.reading.turn <- struct{}{} }()
+	var stops []func() bool
+	watch := func() {
+		if stops == nil {
+			stops = []func() bool{context.AfterFunc(l.ctx, cc.interrupt), context.AfterFunc(ctx, cc.interrupt)}
+		}
+	}
 	cc.resume()
+	if d := cc.c.direct.Load(); d != nil { // its wait in the kernel is short, and needs no interrupt
+		d.beforeWait = watch
+		defer func() { d.beforeWait = nil }()
+	} else {
+		watch()
+	}
 	for len(cl.wake) == 0 && ctx.Err() == nil && l.ctx.Err() == nil && !closed(cc.reading.over) {
 		if !cc.readOne() {
 			cc.resume()
 		}
 	}
-	cc.reading.turn <- struct{}{}
+	for _, stop := range stops {
+		stop()
+	}
 }
 
 func closed(c <-chan struct{}) bool {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/errno"
+	"ssi/internal/lazy"
 	"ssi/internal/relief"
 	"ssi/internal/wire"
 )
@@ -213,7 +214,7 @@ func (s *serverConn) start(f frame) error {
 		return s.refuse(f.call, unknownCall(t.cfg.Self, req.method))
 	}
 	from := Remote{Node: s.c.peer, Role: s.c.role, Incarnation: req.incarnation, Epoch: req.epoch}
-	ctx, cancel := context.WithCancelCause(context.WithValue(s.ctx, callerKey{}, from))
+	ctx, cancel := lazy.WithCancelCause(context.WithValue(s.ctx, callerKey{}, from))
 	call := &serving{
 		number: f.call, size: len(f.body), control: t.control(req.method), cancel: cancel, credit: callWindow,
 		more: make(chan struct{}, 1),
@@ -322,7 +323,7 @@ func (s *serverConn) run(ctx context.Context, call *serving, m method, req reque
 	}
 	if timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, timeout)
+		ctx, cancel = lazy.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	reply, err := s.invoke(ctx, call, m, req)

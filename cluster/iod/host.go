@@ -18,6 +18,7 @@ import (
 	"ssi/internal/gate"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/lazy"
 	"ssi/internal/retry"
 )
 
@@ -179,7 +180,7 @@ func (h *Host) tryDuring(ctx, life context.Context, n id.Node, try func(context.
 		case !h.runs(ctx, n):
 			return errno.New(errno.NotFound, "", n, "%w", ErrAbsent)
 		}
-		limited, cancel := context.WithTimeout(ctx, tryTime)
+		limited, cancel := lazy.WithTimeout(ctx, tryTime)
 		err = try(limited)
 		cancel()
 		switch errno.KindOf(err) {

@@ -12,6 +12,7 @@ import (
 	"ssi/cfs/journal"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/lazy"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
 )
@@ -218,7 +219,7 @@ func (l *ledger) begin(ctx, life context.Context, key callKey, r *Request) (_ co
 	if r.GetAttempt() <= e.void || e.running != nil || e.reply != nil {
 		return nil, nil, errVoid
 	}
-	ctx, e.running = context.WithCancel(ctx)
+	ctx, e.running = lazy.WithCancel(ctx)
 	e.over = make(chan struct{})
 	return ctx, func(reply *Reply) { l.end(e, reply) }, nil
 }
