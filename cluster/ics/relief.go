@@ -15,14 +15,12 @@ var errRelieved = errors.New("relieved")
 func isSlow(n *atomic.Int32) bool { return n.Load() > 0 && n.Add(-1) >= 0 }
 
 // another starts a goroutine that reads, unless the connection is over.
-func (s *serverConn) another() bool {
+func (s *serverConn) another() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.over {
-		return false
+	if !s.over {
+		s.wg.Go(s.read)
 	}
-	s.wg.Go(s.read)
-	return true
 }
 
 // endRelief ends looking: from here on no goroutine is started.

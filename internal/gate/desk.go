@@ -122,10 +122,7 @@ func (d *Desk) HandleCommand(nr, arg int, command int32, h func(ctx context.Cont
 func (d *Desk) Serve(ctx context.Context) {
 	pipe := int(d.config.Pipe.Fd())
 	d.another = func() { go d.read(ctx, pipe) }
-	d.relief = relief.New(func() bool {
-		d.another()
-		return true
-	})
+	d.relief = relief.New(d.another)
 	var left []*Call
 	for i := range deskSlots {
 		if sys.NotificationAt(d.slot(i)).ID == 0 {

@@ -92,13 +92,10 @@ func (g *Gate) receive(l *listener, left []int) {
 	for _, i := range left {
 		g.begin(l, i, true)
 	}
-	another := func() bool {
-		l.workers.Go(func() { g.receiveAll(l) })
-		return true
-	}
-	l.relief = relief.New(func() bool {
+	another := func() { l.workers.Go(func() { g.receiveAll(l) }) }
+	l.relief = relief.New(func() {
 		l.many.Store(manyCalls)
-		return another()
+		another()
 	})
 	another()
 	err := <-l.over

@@ -2,60 +2,43 @@ package relief
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"ssi/internal/testkit"
 )
 
-// Who does a long piece is relieved once, who does short ones is not, and so again after a rest.
+// Only a slow task gets a replacement, once, and also after an idle period.
 func TestWatch(t *testing.T) {
-	relieved := make(chan struct{}, 2)
-	w := New(func() bool {
-		relieved <- struct{}{}
-		return true
-	})
-	defer w.Stop()
-	piece := uint64(0)
-	for range 3 {
-		for range 1000 {
-			piece++
-			w.Begin(piece)
-			if !w.End(piece) { // the machine may be that slow
-				<-relieved
+	synctest.Test(t, func(t *testing.T) {
+		replacements := make(chan struct{}, 10)
+		w := New(func() { replacements <- struct{}{} })
+		defer w.Stop()
+		task := uint64(0)
+		run := func(d time.Duration) bool {
+			task++
+			w.Begin(task)
+			<-time.After(d)
+			synctest.Wait()
+			return w.End(task)
+		}
+		for round := range 3 {
+			for range 100 {
+				if !run(slowTime - 1) {
+					t.Fatal("a quick task was relieved")
+				}
+			}
+			<-time.After(time.Duration(round) * slowTime)
+			if run(time.Duration(1+round)*slowTime) || len(replacements) != round+1 {
+				t.Fatalf("%d replacements for %d slow tasks", len(replacements), round+1)
 			}
 		}
-		piece++
-		w.Begin(piece)
-		testkit.Receive(t, "relief", relieved)
-		if w.End(piece) {
-			t.Fatal("two take")
-		}
-		for w.asleep.Load() == false {
-			rest(t)
-		}
-		if len(relieved) != 0 {
-			t.Fatal("relieved of nothing")
-		}
-	}
-}
-
-// When there is nothing to take any more, nobody is asked again.
-func TestOver(t *testing.T) {
-	asked := make(chan struct{}, 2)
-	w := New(func() bool {
-		asked <- struct{}{}
-		return false
 	})
-	defer w.Stop()
-	w.Begin(1)
-	testkit.Receive(t, "question", asked)
-	if w.End(1) {
-		t.Error("who was relieved goes on")
-	}
 }
 
-func rest(t *testing.T) {
-	t.Helper()
-	pause := time.NewTimer(lookTime)
-	<-pause.C
+func TestLateTimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := New(func() { t.Error("the timer of an earlier task relieved a new one") })
+		defer w.Stop()
+		w.Begin(1)
+		w.relieve()
+	})
 }
