@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -22,14 +23,18 @@ func (n Notes) Put(pid int32, pidfd int, text string) error {
 	if err != nil || n.Dir == "" {
 		return err
 	}
-	n.Drop(pid) // of one whose end was not reported
-	return os.Symlink(strings.TrimSpace(text+" "+strconv.FormatUint(life, 10)), n.path(pid))
+	note := strings.TrimSpace(text + " " + strconv.FormatUint(life, 10))
+	if err := os.Symlink(note, n.path(pid)); !errors.Is(err, unix.EEXIST) {
+		return err
+	}
+	n.Drop(pid) // an earlier note, or that of a process whose end was not reported
+	return os.Symlink(note, n.path(pid))
 }
 
 // Drop forgets a process.
 func (n Notes) Drop(pid int32) {
 	if n.Dir != "" {
-		_ = os.Remove(n.path(pid))
+		_ = unix.Unlink(n.path(pid))
 	}
 }
 

@@ -2,6 +2,7 @@ package proc
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync"
@@ -35,11 +36,9 @@ func PrivilegesOf(pid int) (p Privileges, err error) {
 	if p.UserNS, err = UserNamespace(pid); err != nil {
 		return p, err
 	}
-	var st unix.Stat_t
-	if err := unix.Stat("/proc/"+strconv.Itoa(pid)+"/ns/net", &st); err != nil {
+	if p.NetNS, err = namespace(strconv.Itoa(pid), "net"); err != nil {
 		return p, fmt.Errorf("network namespace of process %d: %w", pid, err)
 	}
-	p.NetNS = st.Ino
 	if b, err = File(pid, "attr/current"); err == nil { // else there is no security module
 		p.Label = string(bytes.Trim(b, "\x00\n"))
 	}
@@ -49,11 +48,11 @@ func PrivilegesOf(pid int) (p Privileges, err error) {
 
 // UserNamespace returns Privileges.UserNS of a process.
 func UserNamespace(pid int) (uint64, error) {
-	var st unix.Stat_t
-	if err := unix.Stat("/proc/"+strconv.Itoa(pid)+"/ns/user", &st); err != nil && err != unix.ENOENT { // no support
+	inode, err := namespace(strconv.Itoa(pid), "user")
+	if err != nil && !errors.Is(err, unix.ENOENT) { // no support
 		return 0, fmt.Errorf("user namespace of process %d: %w", pid, err)
 	}
-	return st.Ino, nil
+	return inode, nil
 }
 
 // Own is the privileges of this process. They are read once: a daemon keeps its own.

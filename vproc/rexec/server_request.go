@@ -5,7 +5,6 @@ import (
 	"context"
 	"os"
 	"strconv"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -32,10 +31,6 @@ const (
 
 // HandleAPI serves the method api.ExecRun.
 func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecRequest) error {
-	var scan sync.WaitGroup
-	defer scan.Wait()
-	candidates := make(chan bool, 1)
-	scan.Go(func() { candidates <- mayHaveLocks(call.Peer.PID) }) // it takes as long as requestOf
 	req, err := s.requestOf(call, &in)
 	if err != nil {
 		return err
@@ -54,7 +49,7 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
 		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
 	}
-	return s.relay(ctx, call, node, req, &in, <-candidates)
+	return s.relay(ctx, call, node, req, &in, mayHaveLocks(call.Peer.PID))
 }
 
 // requestOf builds a request from the caller's parameters and its credentials as reported by the kernel.
@@ -128,21 +123,24 @@ func readCallerAttributes(call *api.Call, in *api.ExecRequest, req *protocol.Req
 		files := &spec.Limits[unix.RLIMIT_NOFILE]
 		files.Cur = min(in.FileLimit, files.Max)
 	default:
-		restoreFileLimit(own.Parent, spec.Limits)
+		undoRaisedFileLimit(own.Parent, spec.Limits)
 	}
 	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
 }
 
-// restoreFileLimit undoes a change that Go's package syscall (rlimit.go) makes in a client: it raises the soft
+// undoRaisedFileLimit undoes a change that Go's package syscall (rlimit.go) makes in a client: it raises the soft
 // RLIMIT_NOFILE to one below the hard limit. onnode restores the limit or reports it, but other clients do not. Their
 // parent still has the old value, unless it set a limit only for the client.
-func restoreFileLimit(by int32, limits []proc.Rlimit) {
+func undoRaisedFileLimit(by int32, limits []proc.Rlimit) {
+	own := &limits[unix.RLIMIT_NOFILE]
+	if own.Cur+1 != own.Max {
+		return
+	}
 	parent, err := proc.LimitsOf(int(by))
 	if err != nil || len(parent) != len(limits) {
 		return
 	}
-	own, was := &limits[unix.RLIMIT_NOFILE], parent[unix.RLIMIT_NOFILE]
-	if own.Cur+1 == own.Max && was.Max == own.Max && was.Cur < own.Cur {
+	if was := parent[unix.RLIMIT_NOFILE]; was.Max == own.Max && was.Cur < own.Cur {
 		own.Cur = was.Cur
 	}
 }

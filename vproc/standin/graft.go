@@ -34,18 +34,21 @@ func (m *Maker) isGraft(p proc.Place) bool {
 	if has := m.living(p.PID); has != nil && has.mirror && isChild(p.PID, p.Parent) {
 		return true
 	}
-	if _, there := proc.RelativesOf(p.Parent); there && p.Parent > 1 && m.living(p.Parent) == nil {
+	if p.Parent > 1 && m.living(p.Parent) == nil && exists(p.Parent) {
 		return !m.isDying(p.Parent)
 	}
-	_, led := proc.RelativesOf(p.Session)
 	return p.Session != p.PID && m.living(p.Session) == nil &&
-		(led && !m.isDying(p.Session) || m.c.Surrogates.InSession(p.Session) != 0)
+		(exists(p.Session) && !m.isDying(p.Session) || m.c.Surrogates.InSession(p.Session) != 0)
 }
 
 func (m *Maker) isDying(pid int32) bool {
 	m.awaitEnd(pid)
+	return !exists(pid)
+}
+
+func exists(pid int32) bool {
 	_, there := proc.RelativesOf(pid)
-	return !there
+	return there
 }
 
 // graft is settle for such a place. Its terminal is that which its parent has.

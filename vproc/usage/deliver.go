@@ -35,14 +35,10 @@ func Deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usage, end func
 
 func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usage, end func(),
 	patience time.Duration) error {
-	k, err := counted(pid)
+	more, err := uncountedPart(pid, u)
 	if err != nil {
 		end()
 		return err
-	}
-	more := u.beyond(k.Own.plus(k.Children))
-	if runTime(pid) >= u.time() { // k is rounded down to ticks
-		more = Usage{MaxRSS: u.MaxRSS}
 	}
 	if _, has := l.uncounted(pid); has || more.time() >= leastBooked {
 		err = l.book(pid, Account{Own: more})
@@ -68,6 +64,15 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 	defer func() { _ = lock.Close() }()
 	p.trace(ctx, end, patience)
 	return err
+}
+
+// uncountedPart returns the part of u that exceeds the kernel's counters of a process.
+func uncountedPart(pid int, u Usage) (Usage, error) {
+	if used := runTime(pid); used > 0 && used >= u.time() { // the counters are rounded down to ticks
+		return Usage{MaxRSS: u.MaxRSS}, nil
+	}
+	k, err := counted(pid)
+	return u.beyond(k.Own.plus(k.Children)), err
 }
 
 // runTime returns the exact CPU time of a process, or 0; see clock_getcpuclockid(3).

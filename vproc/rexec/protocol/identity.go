@@ -1,6 +1,8 @@
 package protocol
 
 import (
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/id"
 	"ssi/internal/proc"
 )
@@ -12,18 +14,14 @@ func IdentityOf(pid int32, own *proc.Relatives) (p proc.Place) {
 		return proc.Place{}
 	}
 	p = proc.Place{PID: pid, Parent: own.Parent, Group: own.Group, Session: own.Session}
-	parent, ok := proc.RelativesOf(own.Parent)
-	if !ok || !IsClusterPID(own.Parent) {
+	group, err1 := unix.Getpgid(int(own.Parent))
+	session, err2 := unix.Getsid(int(own.Parent))
+	if err1 != nil || err2 != nil || !IsClusterPID(own.Parent) {
 		p.Parent = 1
 	} else {
-		p.ParentGroup, p.ParentSession = parent.Group, parent.Session
+		p.ParentGroup, p.ParentSession = int32(group), int32(session)
 	}
-	switch own.Group {
-	case pid:
-		p.GroupParent = own.Parent
-	case own.Parent:
-		p.GroupParent = parent.Parent
-	default:
+	if p.GroupParent = own.Parent; own.Group != pid {
 		leader, _ := proc.RelativesOf(own.Group)
 		p.GroupParent = leader.Parent
 	}
