@@ -47,13 +47,13 @@ func remoteCallFloor(c *harness.Cluster) (measure func() float64) {
 	}
 }
 
-// lowest returns the lowest of three results of each function, which take turns.
+// lowest returns the lowest of seven results of each function, which take turns.
 func lowest(measures ...func() float64) []float64 {
 	results := make([]float64, len(measures))
 	for i := range results {
 		results[i] = math.Inf(1)
 	}
-	for range 3 {
+	for range 7 {
 		for i, measure := range measures {
 			results[i] = min(results[i], measure())
 		}

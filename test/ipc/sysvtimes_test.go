@@ -25,7 +25,7 @@ func needBench(t *testing.T) {
 }
 
 // TestIPCTimesSysV measures System V IPC and /dev/shm with and without the seccomp filter on the same node. Each
-// figure is the lowest of three medians.
+// figure is the lowest of seven medians.
 func TestIPCTimesSysV(t *testing.T) {
 	needBench(t)
 	c := harness.StartOneRoot(t, 2, "sysvtimes.c")
