@@ -101,14 +101,17 @@ func (p *Process) borrowing(fds []int, done func(), call func(s *script, lent []
 			return err
 		}
 		if err = t.awaitScript(s, c.ours); err == nil {
-			err = cmp.Or(s.steps[0].err(), s.steps[1].err())
+			err = s.steps[0].err()
 		}
-		if err == nil {
+		if err == nil && s.steps[1].err() == nil {
 			done()
 		}
 		if !t.over {
 			_ = t.halt() // it fails only if the surrogate has ended
 		}
-		return err
+		if err != nil { // the descriptors may still be in its queue
+			t.closeChannel()
+		}
+		return cmp.Or(err, s.steps[1].err())
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -68,4 +69,25 @@ func TestErrands(t *testing.T) {
 	if p.Release(); !slices.Equal(before, fds()) {
 		t.Errorf("descriptors %v became %v after the release", before, fds())
 	}
+}
+
+// If the surrogate cannot receive a descriptor, nothing keeps that open, and the next call works.
+func TestErrandNotReceived(t *testing.T) {
+	pid, _ := begin(t)
+	p, listener := hold(t, pid), newSocket(t)
+	testkit.Must(t, unix.Bind(listener, &unix.SockaddrUnix{Name: fmt.Sprint("@unreceived", pid)}))
+	testkit.Must(t, p.Listen(listener, 1, func() {}))
+	testkit.Must(t, p.do(func(t *tracee) error {
+		_, err := t.call(unix.SYS_SHUTDOWN, t.channel.theirs, unix.SHUT_RD)
+		return err
+	}))
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	testkit.Must(t, err)
+	defer unix.Close(ends[0])
+	if p.Listen(ends[1], 1, func() { t.Error("it reports success") }) == nil {
+		t.Error("no error")
+	}
+	unix.Close(ends[1])
+	testkit.Eventually(t, "the socket is closed", func() bool { return sys.Events(ends[0], 0)&unix.POLLHUP != 0 })
+	testkit.Must(t, p.Listen(listener, 1, func() {}))
 }
