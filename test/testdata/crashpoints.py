@@ -51,7 +51,7 @@ SCENARIOS = {
     "pidfd": ("fork pidfd parent:2 child:2", {2: []}),
     "child-leaves": ("fork parent:2 child:2 child:3", {2: []}),
     "group-out": ("share both:2", {1: [("exec", 2)], 2: []}),
-    "group-on": ("share both:2 both:3", {1: [], 2: [("memfd_create", 5), ("kill", 1)]}),
+    "group-on": ("share both:2 both:3", {1: [], 2: [("record", 2), ("kill", 1)]}),
     "group-home": ("share both:2 both:1", {1: [("exec", 2)], 2: []}),
     "datagrams": ("echo parent:2 talk", {1: [("recvmmsg", 30)], 2: [("recvmmsg", 30)]}),
     "datagrams-out": ("echo parent:2", {1: [], 2: []}),
@@ -79,10 +79,21 @@ def starts_batch(tid):
         return int(state.read().split()[-1], 16) == (1 << 44) + 56
 
 
+def stores_record(tid, info):
+    """Reports whether a sendto(2) or sendmsg(2) stores a keeper.Record, which is a zero byte and JSON."""
+    with contextlib.suppress(OSError), open(f"/proc/{tid}/mem", "rb", 0) as memory:
+        def read(address, size):
+            return int.from_bytes(os.pread(memory.fileno(), size, address), "little")
+        data = info[5] if info[3] == 44 else read(read(info[5] + 16, 8), 8)
+        return read(data, 2) == ord("{") << 8
+
+
 def call_name(tid):
     info = (ctypes.c_uint64 * 11)()
     if libc.ptrace(0x420E, tid, ctypes.sizeof(info), ctypes.addressof(info)) <= 0 or info[0] & 255 != 1:
         return None
+    if info[3] in (44, 46) and stores_record(tid, info):
+        return "record"
     if info[3] == 54 and (info[5], info[6]) in ((6, 19), (6, 20)):
         return "tcp_repair"
     if info[3] == 424 and info[5] == signal.SIGKILL:
