@@ -1,7 +1,7 @@
 // Package lazy provides contexts that cost little unless something waits for them.
 //
 // A context of the standard library starts a timer and registers with its parent when it is created. The several
-// contexts of one call between nodes took a sixth of its time. These do so at the first call of Done, which a call
+// contexts of one call between nodes took about 7% of its time. These do so at the first call of Done, which a call
 // that never blocks does not reach. They behave like the standard ones otherwise.
 //
 // The package has no goroutines. The lock of a context is acquired before that of its parent.
