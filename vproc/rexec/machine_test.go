@@ -148,6 +148,8 @@ func (p *fakePeers) deliver(ctx context.Context, _ *api.Call) error {
 	in := protocol.FrameReader{R: conn}
 	_, data, err := in.Next()
 	if err == nil && !bytes.Contains(data, []byte("no longer exists")) {
+		// The request has taken over the link of a command that was still ending, and would keep it alive.
+		_, _ = conn.Write(protocol.Frame(protocol.KindCallerClosed))
 		return fmt.Errorf("the delayed request was not refused: %q", data)
 	}
 	return err
