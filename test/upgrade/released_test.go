@@ -160,6 +160,20 @@ func releasedBinary(t *testing.T, released string) string {
 	return binary + ".released"
 }
 
+// shareDevShm reboots the nodes of the last release that have a private /dev/shm. That release can lose a race with
+// the switch to the shared root, and then mounts the shared one in the old root.
+func shareDevShm(c *harness.Cluster, nodes ...id.Node) {
+	for _, n := range nodes {
+		testkit.Eventually(c.T, "/dev/shm is shared", func() bool {
+			shared := strings.Contains(c.Script(n, "findmnt -no FSTYPE /dev/shm"), "fuse")
+			if !shared {
+				c.Reboot(n)
+			}
+			return shared
+		})
+	}
+}
+
 // TestUpgrade upgrades a cluster from the first and the last release to this version, one node at a time. Meanwhile
 // nodes of both versions run programs, signal processes, read and write for each other. Leadership starts on node 1
 // and passes from one version to the other.
@@ -210,6 +224,7 @@ func TestUpgradeInPlace(t *testing.T) {
 	t.Parallel()
 	old := releasedBinary(t, previous)
 	c := harness.StartCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	shareDevShm(c, 1, 2, 3)
 	dir := releases(c, "rm B; cp "+old+" old; sha256sum old >>SHA256SUMS", 1)
 	c.Script(2, "echo kept >/dev/shm/kept")
 	switchTo := func(program, reports string) {
