@@ -311,6 +311,7 @@ func (c *Cluster) Run(ctx context.Context, l net.Listener) error {
 		wg.Go(func() { t.run(ctx, c.log) })
 	}
 	wg.Go(func() { c.goUp(ctx) })
+	wg.Go(func() { c.stayDrained(ctx) })
 	wg.Go(func() { c.cleanUpHere(ctx) })
 	wg.Go(func() { c.found(ctx) })
 	wg.Go(func() { c.followRotations(ctx) })

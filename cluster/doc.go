@@ -12,7 +12,7 @@
 //	urgency    raises the scheduling priority of this process while its lease renewal is late
 //	tenure     one for the raft leader's work and one for the cluster leader's (Config.InitWork); runs the work
 //	           and waits for it, under a context that the fence cancels when leadership ends
-//	goUp       brings this node UP
+//	goUp       brings this node UP; stayDrained then returns a drained one to SHUTDOWN
 //	found      writes a new cluster's secrets to the registry
 //	savePeers  saves the addresses of the other nodes
 //	inquire    asks the other nodes for this node's state while it cannot obtain a lease

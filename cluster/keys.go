@@ -29,6 +29,7 @@ const (
 func keyToken(h pki.TokenHash) string { return keyTokens + "/" + h.String() }
 func keyNumber(n id.Node) string      { return fmt.Sprintf("%s/%d", keyNumbers, n) }
 func keyCertificate(n id.Node) string { return fmt.Sprintf("%s/%d", keyCertificates, n) }
+func keyDrained(n id.Node) string     { return fmt.Sprintf("/sys/drained/%d", n) }
 func keyRevokedNode(n id.Node) string { return fmt.Sprintf("%s/%d", keyRevoked, n) }
 
 // SecretKey reports whether a key is shown to nobody.

@@ -22,6 +22,9 @@ func (c *Cluster) command(ctx context.Context, cmd member.Command) (id.Epoch, er
 	return member.DecodeResult(raw)
 }
 
+// causeReady is the cause of the transition that goUp makes.
+const causeReady = "ready"
+
 // goUp takes this node from COMINGUP to UP as soon as it serves and Config.Ready agrees.
 func (c *Cluster) goUp(ctx context.Context) {
 	for {
@@ -34,7 +37,7 @@ func (c *Cluster) goUp(ctx context.Context) {
 			continue
 		}
 		_, err = c.command(ctx,
-			member.Command{Op: member.MarkUp, Node: c.self, Incarnation: status.Incarnation, Cause: "ready"})
+			member.Command{Op: member.MarkUp, Node: c.self, Incarnation: status.Incarnation, Cause: causeReady})
 		if err == nil {
 			_, _ = c.status.Wait(ctx, func(s core.Status) bool { return s.State != member.ComingUp })
 		} else if ctx.Err() == nil {

@@ -10,6 +10,7 @@ import (
 
 	"ssi/cluster/member"
 	"ssi/cluster/pki"
+	"ssi/cluster/registry"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 )
@@ -102,7 +103,8 @@ func (c *Cluster) Revoke(ctx context.Context, n id.Node, cause string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := c.Registry().Put(ctx, true, keyRevokedNode(n), before, 0); err != nil {
+	if _, err := c.Registry().Txn(ctx, true, nil, registry.PutOp(keyRevokedNode(n), before, 0),
+		registry.DeleteOp(keyDrained(n))); err != nil {
 		return err
 	}
 	if !c.members.Load().Get(n).State.Alive() {

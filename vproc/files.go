@@ -55,7 +55,7 @@ func (p *procSource) Watch() (*procfs.Cluster, <-chan struct{}) {
 	for _, name := range clusterFiles() {
 		now.Files = append(now.Files, &procfs.File{Name: name})
 	}
-	for _, n := range upNodes(view) {
+	for _, n := range runningNodes(view) {
 		now.Up = append(now.Up, uint32(n))
 	}
 	if !proto.Equal(now, p.now) { // most transitions change nothing here

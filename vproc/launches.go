@@ -40,7 +40,7 @@ func (s *Space) usersCFS() map[uint64]bool {
 
 // updateLauncher makes the launcher intercept the listed programs, if levelling is on and there is another node.
 func (s *Space) updateLauncher(root *os.File, l *loadlist.List) {
-	if len(upNodes(s.cluster.Members().Load())) < 2 || !s.level.On() {
+	if len(runningNodes(s.cluster.Members().Load())) < 2 || !s.level.On() {
 		l = nil
 	}
 	s.launcher.Update(root, l)

@@ -15,7 +15,8 @@ import (
 // openLeveller sets up load levelling of running processes.
 func (s *Space) openLeveller(local *api.Server) {
 	s.level = leveller.New(leveller.Config{
-		Self: s.cluster.Self(), Peers: reachable{peers{s.cluster}}, Registry: s.cluster.Registry(), Processes: s.procs,
+		Self: s.cluster.Self(), Peers: targets{reachable{peers{s.cluster}}}, Registry: s.cluster.Registry(),
+		Processes: s.procs,
 		Load: func(ctx context.Context, n id.Node, timeout time.Duration) api.Load {
 			return s.list.Loads(ctx, []id.Node{n}, timeout).Loads[0]
 		},

@@ -61,7 +61,7 @@ func (m migrations) target(ctx context.Context, pid id.PID, node int) (id.Node, 
 	case homeNode:
 		return pid.Home(), pid.Home() != 0
 	case bestNode:
-		return m.list.Loads(ctx, reachable{peers{m.cluster}}.Nodes(), loadTimeout).Best()
+		return m.list.Loads(ctx, targets{reachable{peers{m.cluster}}}.Nodes(), loadTimeout).Best()
 	}
 	return id.Node(node), node > 0 && node <= int(id.MaxNode)
 }

@@ -52,16 +52,16 @@ type peers struct{ cluster *cluster.Cluster }
 // Self returns this node's number.
 func (p peers) Self() id.Node { return p.cluster.Self() }
 
-// Nodes returns the nodes that are UP.
+// Nodes returns the nodes that may have processes.
 func (p peers) Nodes() []id.Node {
-	return upNodes(p.cluster.Members().Load())
+	return runningNodes(p.cluster.Members().Load())
 }
 
-// upNodes returns the nodes that are UP, except witnesses.
-func upNodes(v *member.View) []id.Node {
+// runningNodes returns the nodes that are UP or SHUTDOWN, except witnesses.
+func runningNodes(v *member.View) []id.Node {
 	var up []id.Node
 	for _, n := range v.Nodes {
-		if n.State == member.Up && !n.Info.Witness {
+		if n.State.Running() && !n.Info.Witness {
 			up = append(up, n.Node)
 		}
 	}
@@ -96,4 +96,14 @@ func (r reachable) others() []id.Node {
 		return nil
 	}
 	return slices.DeleteFunc(r.peers.Nodes(), func(n id.Node) bool { return n == r.cluster.Self() })
+}
+
+// targets is like reachable, but omits the nodes that take no new work.
+type targets struct{ reachable }
+
+// Nodes returns the nodes to choose from.
+func (t targets) Nodes() []id.Node { return slices.DeleteFunc(t.reachable.Nodes(), t.drained) }
+
+func (t targets) drained(n id.Node) bool {
+	return t.cluster.Serving().Load().OK && t.cluster.Members().Load().Get(n).State == member.Shutdown
 }

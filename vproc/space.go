@@ -148,6 +148,7 @@ func Open(c Config) (s *Space, err error) {
 	proctab.Register(t, s.procs)
 	s.list = proctab.NewLocal(s.procs, reachable{peers{c.Cluster}})
 	s.list.Unreachable = reachable{peers{c.Cluster}}.others
+	s.list.Drained = targets{reachable{peers{c.Cluster}}}.drained
 	s.list.Register(c.API)
 	c.API.Handle(api.ExecNode, api.With(s.handleNode))
 	s.openLeveller(c.API)
@@ -202,13 +203,13 @@ func (s *Space) incarnationOf(n id.Node) id.Incarnation {
 	return 0
 }
 
-// drained returns why this node accepts no new work, or "" if it is not leaving the cluster.
+// drained returns why this node accepts no new work, or "" if it does.
 func (s *Space) drained() string {
-	switch n := s.cluster.Members().Load().Get(s.cluster.Self()); n.State {
-	case member.Shutdown, member.GoingDown:
-		return fmt.Sprintf("it is %v and takes no new work", n.State)
+	if s.cluster.TakesWork() {
+		return ""
 	}
-	return ""
+	state := max(s.cluster.Members().Load().Get(s.cluster.Self()).State, member.Shutdown)
+	return fmt.Sprintf("it is %v and takes no new work", state)
 }
 
 // awaitServing waits until this node serves.
@@ -265,7 +266,7 @@ func (s *Space) Status() (p api.PartInfo) {
 // Loads returns the load of each node that answers.
 func (s *Space) Loads(ctx context.Context) map[id.Node]int {
 	loads := map[id.Node]int{}
-	for _, l := range s.list.Loads(ctx, reachable{peers{s.cluster}}.Nodes(), loadTimeout).Loads {
+	for _, l := range s.list.Loads(ctx, targets{reachable{peers{s.cluster}}}.Nodes(), loadTimeout).Loads {
 		if l.Error == "" {
 			loads[l.Node] = l.Value
 		}

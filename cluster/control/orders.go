@@ -67,7 +67,8 @@ func (c *Control) cancel(ctx context.Context, n id.Node, node member.Node) error
 	if ord, err := orderFor(view, n); err != nil || ord.Life != node.Incarnation {
 		return errno.New(errno.NotFound, "shutdown", n, "no shutdown is scheduled")
 	}
-	if err := c.Cluster.Order(ctx, n, nil); err != nil || node.State != member.Shutdown {
+	_, drained := c.Cluster.Drained(n)
+	if err := c.Cluster.Order(ctx, n, nil); err != nil || node.State != member.Shutdown || drained {
 		return err
 	}
 	_, err = c.Cluster.SetState(ctx, n, member.Up, "the shutdown was cancelled")

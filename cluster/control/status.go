@@ -167,6 +167,14 @@ func (c *Control) setState(ctx context.Context, p api.SetStateParams) (reply api
 		return reply, errno.New(errno.Invalid, "set state", 0, "%w", err)
 	}
 	from := c.Cluster.Members().Load().Get(p.Node).State
-	epoch, err := c.Cluster.SetState(ctx, p.Node, to, p.Cause)
+	var epoch id.Epoch
+	switch to {
+	case member.Shutdown:
+		epoch, err = c.Cluster.Drain(ctx, p.Node, p.Cause)
+	case member.Up:
+		epoch, err = c.Cluster.Undrain(ctx, p.Node, p.Cause)
+	default:
+		epoch, err = c.Cluster.SetState(ctx, p.Node, to, p.Cause)
+	}
 	return api.SetStateReply{Transition: epoch, From: api.State(from.String())}, err
 }

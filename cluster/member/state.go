@@ -41,6 +41,10 @@ func ParseState(name string) (State, error) {
 // its peers talk to it.
 func (s State) Alive() bool { return s >= ComingUp && s <= GoingDown }
 
+// Running reports whether a node in this state runs the processes of users. A drained node does, although it takes no
+// new ones from other nodes.
+func (s State) Running() bool { return s == Up || s == Shutdown }
+
 // Settable reports whether an operator may take a node from s to to
 // (clusternode_setstate).
 func (s State) Settable(to State) bool {

@@ -39,6 +39,8 @@ type Local struct {
 	Search func(context.Context, id.PID) id.Node
 	// Unreachable, if set, returns the nodes that are UP, but missing from Cluster.Nodes because of an outage.
 	Unreachable func() []id.Node
+	// Drained, if set, reports whether a node takes no new work. The loads of all nodes then omit it.
+	Drained func(id.Node) bool
 
 	node    *Node
 	cluster Cluster
@@ -202,6 +204,9 @@ func (l *Local) loads(ctx context.Context, c *api.Call, req api.ListLoads) error
 	if err != nil {
 		return err
 	}
+	if req.Node == 0 && !req.Local {
+		nodes = l.withoutDrained(nodes)
+	}
 	loads := l.Loads(ctx, nodes, nodeTimeout(req.Timeout))
 	if req.Pick {
 		l.picks.take(&loads, time.Now())
@@ -209,10 +214,17 @@ func (l *Local) loads(ctx context.Context, c *api.Call, req api.ListLoads) error
 	return c.Reply(loads)
 }
 
+// withoutDrained omits the other nodes that take no new work.
+func (l *Local) withoutDrained(nodes []id.Node) []id.Node {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n id.Node) bool {
+		return n != l.cluster.Self() && l.Drained != nil && l.Drained(n)
+	})
+}
+
 // Best picks the least loaded node for a new command. It returns false if no node has reported its load.
 func (l *Local) Best(ctx context.Context) (id.Node, bool) {
 	nodes, _ := l.scope("loads", 0, false) // fails only for a given node
-	loads := l.Loads(ctx, nodes, nodeTimeout(0))
+	loads := l.Loads(ctx, l.withoutDrained(nodes), nodeTimeout(0))
 	l.picks.take(&loads, time.Now())
 	return loads.Best()
 }

@@ -16,7 +16,7 @@ import (
 // searchTime is how long a node may take to say whether it has a process.
 const searchTime = 2 * time.Second
 
-// mayBeOrphan reports whether the home of a PID has run and is not UP, and this node does not have the process: one
+// mayBeOrphan reports whether the home of a PID has run and is down, and this node does not have the process: one
 // that had moved lives on, and nobody can be asked where.
 func (m *Remote) mayBeOrphan(pid id.PID) bool {
 	home := pid.Home()
@@ -28,7 +28,7 @@ func (m *Remote) hasGone(n id.Node) bool {
 		return false
 	}
 	state := m.cfg.Members().Get(n).State
-	return state != member.NeverUp && state != member.Up
+	return state != member.NeverUp && !state.Running()
 }
 
 // nowhere reports whether it is known without a question that there is no such process.
