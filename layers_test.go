@@ -40,7 +40,7 @@ cfs/mounts                                           # the mount namespace of us
 cfs/storage                                          # moves, takeovers and mirrors
 cfs                                                  # the root that machines share
 backup                                               # snapshots of a cluster
-upgrade/release monitor/support                      # packages of ssi, verified; a node's part of a support bundle
+drain upgrade/release monitor/support                      # moves jobs off a node; packages of ssi, verified; a node's part of a support bundle
 monitor/health                                       # decides what is wrong with a cluster
 upgrade monitor                                      # replaces ssi on a node; what there is to see of a cluster
 web                                                  # the web view
@@ -65,6 +65,7 @@ ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
 vproc/trampoline                                     # the first program of a remote command
 vproc/internal/poll                                  # waits for channels, descriptors and processes
+vproc/adoption vproc/jobs                                       # reserves the IDs of processes that have no surrogate; which processes belong together
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/rexec/protocol                                 # messages of remote execution and migration
 vproc/rexec/lifecycle                                # when remote commands start, run and end

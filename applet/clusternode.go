@@ -116,7 +116,7 @@ func newSetState(env *Env) *cobra.Command {
 		Use: "clusternode_setstate NODE STATE",
 		Long: `clusternode_setstate changes the state of a node. The allowed transitions are:
   COMINGUP -> UP
-  UP -> SHUTDOWN or GOINGDOWN     drain it, or let it leave
+  UP -> SHUTDOWN or GOINGDOWN     no new work, even after a reboot; or let it leave
   SHUTDOWN -> UP or GOINGDOWN
   UCLEANUP -> DOWN
   COMINGUP, UP, SHUTDOWN, GOINGDOWN -> KCLEANUP   declare it dead
@@ -149,19 +149,19 @@ If a running node is declared dead, the others refuse it until it rejoins. Requi
 }
 
 func newShutdown(env *Env) *cobra.Command {
-	var halt, reboot, cancel, empty bool
+	var halt, reboot, cancel, empty, force bool
 	var node string
 	cmd := &cobra.Command{
-		Use: "clusternode_shutdown -h|-r|-c [-N NODE] [--drain] [WHEN [MESSAGE…]]",
+		Use: "clusternode_shutdown -h|-r|-c [-N NODE] [--drain [--force]] [WHEN [MESSAGE…]]",
 		Long: `clusternode_shutdown makes a node (by default this one) leave the cluster cleanly,
 then powers it off (-h) or reboots it (-r). WHEN is now (the default), +MINUTES,
 or HH:MM by this node's clock. Until then the node is in state SHUTDOWN and
 accepts no new work. MESSAGE is recorded as the cause in the cluster history. -c
 cancels a scheduled shutdown. Requires root.
 
---drain first migrates the node's processes to other nodes, one process group at a
-time, and reports which cannot move and why. Migrated processes still lose the
-node's terminals, and connections to its addresses, when it shuts down.
+--drain first moves the node's jobs to other nodes, like ssi drain. If something
+would be lost, it names that and the node stays on, unless --force is given. The node
+takes work again after its next boot.
 
 As in shutdown(8), -h means halt; use --help for this text.`,
 		Example: `  clusternode_shutdown -r -N 2 now
@@ -188,7 +188,7 @@ As in shutdown(8), -h means halt; use --help for this text.`,
 				return err
 			}
 			if empty {
-				if err := drain(cmd.Context(), env, params.Node); err != nil {
+				if err := drainBeforeShutdown(cmd.Context(), env, params.Node, force); err != nil {
 					return fmt.Errorf("the node was not shut down because draining failed: %w", err)
 				}
 			}
@@ -215,6 +215,7 @@ As in shutdown(8), -h means halt; use --help for this text.`,
 	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a scheduled shutdown")
 	f.StringVarP(&node, "node", "N", "", "the `NODE` (default: this one)")
 	f.BoolVar(&empty, "drain", false, "move its processes to other nodes first")
+	f.BoolVar(&force, "force", false, "with --drain: shut down even if something is lost")
 	f.Bool("help", false, "help for clusternode_shutdown")
 	exclusive(cmd, "drain", "cancel")
 	exclusive(cmd, "halt", "reboot", "cancel")

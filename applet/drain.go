@@ -4,62 +4,212 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"io"
 	"os"
-	"slices"
+	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/spf13/cobra"
 
+	"ssi/drain"
 	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
-// drain moves the process groups of a node, which 0 says is this one, and tells what stays. Those of other nodes go
-// home, or else, as its own, to the node with the least load. The session that asks stays.
-func drain(ctx context.Context, env *Env, node id.Node) error {
-	if os.Geteuid() != 0 {
-		return errors.New("only root may do that")
+// stateTimeout is how long a node may take to learn of its new state.
+const stateTimeout = 10 * time.Second
+
+// drainReport is the output of drain and undrain with --json.
+type drainReport struct {
+	Node  id.Node      `json:"node"`
+	Moves []drain.Move `json:"moves"`
+	drain.Result
+}
+
+// drainRun is one run of a command that drains or refills a node.
+type drainRun struct {
+	env           *Env
+	out           io.Writer // for progress
+	dryRun, force bool
+	report        drainReport
+}
+
+func newDrain(env *Env) *cobra.Command {
+	r := &drainRun{env: env}
+	var cause string
+	cmd := &cobra.Command{
+		Use: "drain [-n] [--force] NODE",
+		Long: `drain moves all jobs off a node, so that it can be rebooted or switched off. The
+node takes no new work, even after a reboot, until ssi undrain. Its services restart
+on other nodes.
+
+A job is a set of processes that are related, or that share pipes, sockets or memory.
+It migrates as a whole, keeps its PIDs, and no longer depends on the node. Commands of
+other nodes return there.
+
+drain names everything that would still be lost with the node, and then fails. With
+--force, it migrates those processes anyway if it can, and succeeds. Requires root.`,
+		Example: `  ssi drain -n 3     what would happen
+  ssi drain 3 && clusternode_shutdown -r -N 3
+  ssi undrain 3`,
+		Args: Args(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.run(cmd, args[0], func(ctx context.Context, n id.Node) error {
+				if !r.dryRun {
+					if err := setState(ctx, env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause}); err != nil {
+						return err
+					}
+				}
+				return r.drain(ctx, n)
+			})
+		},
+		ValidArgsFunction: completeNodes(env, false),
 	}
-	status, err := Status(ctx, env)
-	if err != nil {
+	cmd.Flags().BoolVarP(&r.dryRun, "dry-run", "n", false, "only report what would move and what would be lost")
+	cmd.Flags().BoolVarP(&r.force, "force", "f", false, "succeed even if something would be lost")
+	cmd.Flags().StringVar(&cause, "cause", "ssi drain", "reason to record in the cluster history")
+	cmd.Flags().Bool("json", false, "print JSON")
+	return Manual(cmd, "0 nothing would be lost with the node, or --force was given\n1 something would\n2 usage error",
+		"ssi-undrain(1)", "migrate(1)", "clusternode_shutdown(1)")
+}
+
+func newUndrain(env *Env) *cobra.Command {
+	r := &drainRun{env: env}
+	cmd := &cobra.Command{
+		Use: "undrain [-n] NODE",
+		Long: `undrain lets a drained node take work again, and brings back the jobs that began
+there. A job that cannot return is named, and keeps running where it is. Requires root.`,
+		Example: `  ssi undrain 3`,
+		Args:    Args(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return r.run(cmd, args[0], r.undrain)
+		},
+		ValidArgsFunction: completeNodes(env, false),
+	}
+	cmd.Flags().BoolVarP(&r.dryRun, "dry-run", "n", false, "only list the jobs that would return")
+	cmd.Flags().Bool("json", false, "print JSON")
+	return Manual(cmd, ExitPlain, "ssi-drain(1)")
+}
+
+// run calls do for the node that arg names, and prints the report.
+func (r *drainRun) run(cmd *cobra.Command, arg string, do func(context.Context, id.Node) error) (err error) {
+	if r.report.Node, err = nodeArg(cmd.Context(), r.env, arg); err != nil {
 		return err
 	}
-	if node == 0 {
-		node = status.Self
+	r.out, r.report.Moves = r.env.Stdout, []drain.Move{}
+	if asJSON, _ := cmd.Flags().GetBool("json"); asJSON {
+		r.out = io.Discard
 	}
-	l, err := listProcesses(ctx, env, api.ListProcesses{Node: node})
-	if err != nil {
-		return err
-	} else if len(l.Errors) > 0 {
-		return errors.New(l.Errors[0])
-	}
-	own, _ := unix.Getsid(0) // never fails
-	groups := map[id.PID][]api.Process{}
-	for _, p := range l.Processes {
-		if movable(p) && int(p.SID) != own {
-			groups[p.PGID] = append(groups[p.PGID], p)
+	err = do(cmd.Context(), r.report.Node)
+	return errors.Join(err, output(cmd, r.env, r.report, func(io.Writer) {}))
+}
+
+func (r *drainRun) drainer() *drain.Drainer {
+	return &drain.Drainer{Caller: id.PID(os.Getpid()), DryRun: r.dryRun, Force: r.force,
+		Moved: func(m drain.Move) {
+			r.report.Moves = append(r.report.Moves, m)
+			fmt.Fprintln(r.out, m.Describe(r.dryRun))
+		},
+		Call: func(ctx context.Context, method string, params, reply any) error {
+			c, err := r.env.Dial(ctx)
+			if err != nil {
+				return err
+			}
+			defer func() { _ = c.Close() }()
+			if m, is := params.(api.MigrateFrom); is {
+				defer meanwhile(r.env, fmt.Sprintf("job %d is migrating to node %d", m.PID, m.To))()
+			}
+			return c.Call(ctx, method, params, reply)
+		}}
+}
+
+// drain migrates the jobs of a node, and fails if something would be lost.
+func (r *drainRun) drain(ctx context.Context, n id.Node) error {
+	result, err := r.drainer().Drain(ctx, n)
+	if errno.Is(err, errno.NotFound) && !r.dryRun { // the node runs an earlier release
+		told := *r.env
+		told.Stdout = r.out
+		stay, err := drainGroups(ctx, &told, n)
+		if err == nil && stay > 0 && !r.force {
+			return fmt.Errorf("%d process groups would be lost with node %d; end them, or use --force", stay, n)
 		}
+		return err
+	} else if err != nil {
+		return err
 	}
-	for _, group := range slices.Sorted(maps.Keys(groups)) {
-		members := groups[group]
-		loads, err := Call[api.Loads](ctx, env, api.ProcessLoads, api.ListLoads{})
-		if err != nil {
+	r.report.Result = *result
+	for _, line := range result.Describe(n) {
+		fmt.Fprintln(r.out, line)
+	}
+	switch {
+	case !result.Empty() && !r.force:
+		return fmt.Errorf("work would be lost with node %d; end it, or use --force", n)
+	case result.Empty() && r.dryRun:
+		fmt.Fprintf(r.out, "Node %d could be drained.\n", n)
+	case result.Empty():
+		fmt.Fprintf(r.out, "Node %d is drained.\n", n)
+	}
+	return nil
+}
+
+func (r *drainRun) undrain(ctx context.Context, n id.Node) (err error) {
+	if !r.dryRun {
+		if err := setState(ctx, r.env, api.SetStateParams{Node: n, State: api.Up, Cause: "ssi undrain"}); err != nil {
 			return err
 		}
-		loads.Loads = slices.DeleteFunc(loads.Loads, func(l api.Load) bool { return l.Node == node })
-		best, there := loads.Best()
-		if !there {
-			return errors.New("no other node can take its processes")
+	}
+	r.report.Jobs, err = r.drainer().Refill(ctx, n)
+	for _, left := range r.report.Jobs {
+		fmt.Fprintf(r.out, "%s cannot return: %s\n", drain.Name(left.Job), left.Reason)
+	}
+	if err == nil && !r.dryRun {
+		fmt.Fprintf(r.out, "Node %d takes work again.\n", n)
+	}
+	return err
+}
+
+// setState changes the state of a node, and waits until this node shows it.
+func setState(ctx context.Context, env *Env, p api.SetStateParams) error {
+	if _, err := Call[api.SetStateReply](ctx, env, api.MethodClusterSetState, p); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	defer cancel()
+	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		s, err := Status(ctx, env)
+		if err != nil {
+			return err
+		} else if info, _ := s.Find(p.Node); info.State == p.State {
+			return nil
 		}
-		var moves []api.Migration
-		for _, to := range slices.Compact([]id.Node{members[0].PID.Home(), best}) {
-			if to != node && len(moves) == 0 {
-				moves, err = migrateGroup(ctx, env, api.MigrateProcess{PID: group, To: to}, node)
-			}
-		}
-		if printMoves(env.Stdout, moves, false); err != nil {
-			fmt.Fprintf(env.Stdout, "Group %d (%q) stays: %v\n", group, members[0].Comm, err)
-		}
+	}
+	return fmt.Errorf("node %d is not %s; see `cluster`", p.Node, p.State)
+}
+
+// drainBeforeShutdown is the --drain of clusternode_shutdown. The node's state does not outlast a reboot or a failure.
+func drainBeforeShutdown(ctx context.Context, env *Env, n id.Node, force bool) error {
+	s, err := Status(ctx, env)
+	if err != nil {
+		return err
+	}
+	if n == 0 {
+		n = s.Self
+	}
+	r := &drainRun{env: env, out: env.Stdout, force: force}
+	info, _ := s.Find(n)
+	// An earlier release hides the processes of a node that is SHUTDOWN.
+	if _, err := Call[api.Survey](ctx, env, api.MethodSurvey, api.SurveyParams{Node: n}); err != nil ||
+		info.State != api.Up {
+		return r.drain(ctx, n)
+	}
+	state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: "clusternode_shutdown --drain", UntilReboot: true}
+	if err := setState(ctx, env, state); err != nil {
+		return err
+	}
+	if err = r.drain(ctx, n); err != nil {
+		state.State, state.Cause = api.Up, "the drain has failed"
+		return errors.Join(err, setState(context.WithoutCancel(ctx), env, state))
 	}
 	return nil
 }

@@ -30,10 +30,10 @@ import (
 const locateTries = 20
 
 func newMigrate(env *Env) *cobra.Command {
-	var dryRun, groups, together bool
+	var dryRun, groups, together, job bool
 	var memory, from string
 	cmd := &cobra.Command{
-		Use: "migrate [-g|-t] NODE|best PID…",
+		Use: "migrate [-g|-t|-j] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
 open files, connections and terminal, and parents can still wait for their
 children. A refused migration prints the reason and leaves the process running.
@@ -41,6 +41,10 @@ children. A refused migration prints the reason and leaves the process running.
 With -t, the processes migrate together or not at all, and keep their shared
 pipes, sockets, file offsets and memory. With -g, the numbers are process groups,
 and each group migrates in that way.
+
+With -j, they migrate together with all their descendants as a job, which the target
+adopts: nothing stays behind that the job needs, so it survives this node. A process
+that is adopted already always migrates as a job.
 
 A small amount of memory is copied while the process is frozen (full); a larger
 amount is copied beforehand (pre). If that is not possible, or the process writes
@@ -75,12 +79,12 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 				}
 			} else if from != "" {
 				return Usagef("--from requires --group")
-			} else if together {
+			} else if together || job {
 				move, pids, with = migrateTogether, pids[:1], pids[1:]
 			}
 			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
-				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory, Wait: true}
+				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory, Wait: true, Job: job}
 				made, err := migrateThroughOutages(cmd.Context(), env, args[0], req, move)
 				moves = append(moves, made...)
 				if _, wrong := errors.AsType[*UsageError](err); wrong {
@@ -96,7 +100,8 @@ itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
 	cmd.Flags().BoolVarP(&together, "together", "t", false, "move the processes together")
 	cmd.Flags().StringVar(&from, "from", "", "with --group: move only the members that run on `NODE`")
-	exclusive(cmd, "group", "together")
+	cmd.Flags().BoolVarP(&job, "job", "j", false, "move the processes and their descendants for good")
+	exclusive(cmd, "group", "together", "job")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
 		"only report whether the processes can move and what would be sent")
 	cmd.Flags().StringVar(&memory, "memory", "", "force the memory copy method: `full|pre|post`")
@@ -267,6 +272,8 @@ func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProces
 	argv := []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String()}
 	if req.Group {
 		argv, pids = append(argv, "--group", "--from", n.String()), []id.PID{req.PID}
+	} else if req.Job {
+		argv = append(argv, "--job")
 	} else if len(pids) > 1 {
 		argv = append(argv, "--together")
 	}

@@ -180,7 +180,7 @@ func (r *rollout) switchOver(ctx context.Context, n *upgradee) error {
 	if r.params(n).Drain {
 		told := *r.env
 		told.Stdout = r.says
-		if err := drain(ctx, &told, n.Node); err != nil {
+		if _, err := drainGroups(ctx, &told, n.Node); err != nil {
 			return err
 		}
 	}

@@ -20,7 +20,6 @@ import (
 	"ssi/cfs/internal/supervise"
 	"ssi/cfs/mounts"
 	"ssi/cluster"
-	"ssi/cluster/member"
 	"ssi/internal/api"
 	"ssi/internal/retry"
 	"ssi/internal/whole"
@@ -151,7 +150,7 @@ func importError(p catalog.Location, why error) error {
 	return fmt.Errorf("cannot mount the root from %s, so users have a root in memory: %w", p.Source(), why)
 }
 
-// await waits until a root is published and, if a node exports it, until that node is UP.
+// await waits until a root is published and, if a node exports it, until that node is UP or drained.
 func (im *importer) await(ctx context.Context) (catalog.Location, error) {
 	for {
 		_, written := im.cluster.Revision().Get()
@@ -161,10 +160,10 @@ func (im *importer) await(ctx context.Context) (catalog.Location, error) {
 		if p.OnStorage() && !catalog.HasDir(all, "/") {
 			im.status.set("waits for the first server to create the root; "+
 				"that node needs the [[storage]] table in ssi.toml", nil, "")
-		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
+		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State.Running()) {
 			return p, err
 		}
-		if p.Node == 0 && view.Get(im.cluster.Self()).State == member.Up {
+		if p.Node == 0 && view.Get(im.cluster.Self()).State.Running() {
 			im.settle()
 		}
 		select {

@@ -69,13 +69,17 @@ func (n *role) assemble() (a *assembly, err error) {
 	var machines *machine.Table
 	var root *cfs.Root
 	var leases *cfs.Leases
+	var space *vproc.Space
 	a.cluster, err = cluster.New(cluster.Config{
 		Dir: n.cfg.StateDir, RunDir: keeper.RunDir, HooksDir: n.cfg.HooksDir, MaxVoters: n.cfg.MaxVoters, Log: n.log,
 		Info: member.Info{Name: self.Name, Addr: self.Addrs[0], Others: self.Addrs[1:], Capable: n.cfg.Capable,
 			Classes: n.cfg.Classes},
-		Machine:   func() []byte { return self.Encoded(a.status()) },
-		Reserved:  func(name string) id.Node { return machines.Reserved(name) },
-		Ready:     func(ctx context.Context) bool { return leases.Ready(ctx) },
+		Machine:  func() []byte { return self.Encoded(a.status()) },
+		Reserved: func(name string) id.Node { return machines.Reserved(name) },
+		Ready: func(ctx context.Context) bool {
+			space.Adoption().AwaitReserved(ctx)
+			return leases.Ready(ctx)
+		},
 		OnServing: a.onServing, OnGone: a.onGone, InitWork: []func(context.Context){a.init},
 		PrepareHook: func(ctx context.Context, cmd *exec.Cmd) error {
 			if n.cfg.Root != config.RootCFS { // diskless nodes run hooks in memory, even without the server
@@ -114,7 +118,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	shared.Register(local, c.Registry())
 	devshm.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
-	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
+	space, err = vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,
 		Desk: io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
@@ -122,6 +126,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	}
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
+	a.add(Part{Name: "adopted processes", Run: space.Adoption().Run, Status: space.Adoption().Status})
 	a.add(Part{Name: "file locks", Run: space.Locks().Run, Status: space.Locks().Status})
 
 	root = a.addRoot(space, local)

@@ -17,6 +17,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/rate"
+	"ssi/vproc/adoption"
 	"ssi/vproc/launch"
 	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
@@ -66,6 +67,7 @@ type Space struct {
 	cluster        *cluster.Cluster
 	pidRange       *window.Watcher
 	rexec          *rexec.Server
+	adoption       *adoption.Service
 	procs          *proctab.Node
 	list           *proctab.Local
 	remote         *remote.Remote
@@ -100,6 +102,10 @@ func Open(c Config) (s *Space, err error) {
 		return nil, fmt.Errorf("open the table of surrogates: %w", err)
 	}
 	s.locations, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
+	s.adoption = adoption.New(adoption.Config{Cluster: c.Cluster, Log: c.Log, Reserved: s.pidRange.Open,
+		Rexecd: func(ctx context.Context, r adoption.Request, reply any) error {
+			return s.rexec.AskAdoption(ctx, r, reply)
+		}})
 	own := new(daemons)
 	guests := spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv))
 	if s.rexec, err = rexec.NewServer(rexec.Config{
@@ -110,7 +116,7 @@ func Open(c Config) (s *Space, err error) {
 		View:  func() (*os.File, error) { return procfs.View(c.Keep) },
 		Lease: c.Cluster.NodeLease(), KeepsContext: c.KeepsContext,
 		Alive:         func(n id.Node) bool { return c.Cluster.Members().Load().Get(n).State.Alive() },
-		IncarnationOf: s.incarnationOf,
+		IncarnationOf: s.incarnationOf, AdoptionChanged: s.adoption.Changed,
 	}); err != nil {
 		return nil, err
 	}
@@ -137,6 +143,7 @@ func Open(c Config) (s *Space, err error) {
 		s.rexec.HandlePages(from.Node, stream)
 	})
 	registerDirect(t, c.API, s.rexec)
+	s.registerDrain(t, c.API)
 	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))
@@ -245,6 +252,9 @@ func (s *Space) NodeDown(_ context.Context, n id.Node, cause string) error {
 	s.remote.NodeDown(n)
 	return nil
 }
+
+// Adoption returns the service that holds the IDs of this node's adopted processes. The caller must run it.
+func (s *Space) Adoption() *adoption.Service { return s.adoption }
 
 // Strays returns how often PIDs outside this node's range were allocated.
 func (s *Space) Strays() uint64 { return s.pidRange.Strays() }

@@ -168,10 +168,10 @@ func (c *Control) setState(ctx context.Context, p api.SetStateParams) (reply api
 	}
 	from := c.Cluster.Members().Load().Get(p.Node).State
 	var epoch id.Epoch
-	switch to {
-	case member.Shutdown:
+	switch {
+	case to == member.Shutdown && !p.UntilReboot:
 		epoch, err = c.Cluster.Drain(ctx, p.Node, p.Cause)
-	case member.Up:
+	case to == member.Up:
 		epoch, err = c.Cluster.Undrain(ctx, p.Node, p.Cause)
 	default:
 		epoch, err = c.Cluster.SetState(ctx, p.Node, to, p.Cause)

@@ -208,6 +208,8 @@ type SetStateParams struct {
 	Node  id.Node `json:"node"`
 	State State   `json:"state"`
 	Cause string  `json:"cause,omitempty"`
+	// UntilReboot is for Shutdown, which otherwise applies again after every boot.
+	UntilReboot bool `json:"until_reboot,omitempty"`
 }
 
 // SetStateReply is the transition that was made.

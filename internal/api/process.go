@@ -141,6 +141,7 @@ type MigrateProcess struct {
 	PID    id.PID   `json:"pid"`
 	To     id.Node  `json:"to"`
 	Group  bool     `json:"group,omitempty"`   // they are all that their node has of a process group
+	Job    bool     `json:"job,omitempty"`     // with their descendants, they are a job that the target adopts
 	DryRun bool     `json:"dry_run,omitempty"` // both nodes look at it, and it stays
 	Memory string   `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
 	Wait   bool     `json:"wait,omitempty"`    // wait for the end of a network outage

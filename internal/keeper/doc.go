@@ -44,6 +44,8 @@ const (
 	// CgroupEnv names the variable with the cgroup directory of the spawn daemon and the processes that it creates.
 	// The variable is empty if there is no such cgroup.
 	CgroupEnv = "SSI_CGROUP"
+	// LocalCgroup is the name of the cgroup in that directory for the processes of local users.
+	LocalCgroup = "local"
 	// SpawnSocket is the name, in RunDir, of the socket that PID 1 listens on for the spawn daemon.
 	SpawnSocket = "spawn.sock"
 	// RexecSocket is the name of rexecd's socket.

@@ -50,7 +50,7 @@ func (e *evaluation) member(n api.NodeInfo) {
 		e.add(level, Node, n.Node, "see its log", "%s has been joining for %s: %s", n.Name, long,
 			cmp.Or(n.Phase, cause))
 	case api.Shutdown:
-		e.add(Warning, Node, n.Node, fmt.Sprintf("to return it to service: clusternode_setstate %d UP", n.Node),
+		e.add(Warning, Node, n.Node, fmt.Sprintf("to return it to service: ssi undrain %d", n.Node),
 			"%s has accepted no new work for %s: %s", n.Name, long, cause)
 	default:
 		todo := fmt.Sprintf("switch it on, or remove it permanently: ssi cluster revoke %d", n.Node)

@@ -21,6 +21,7 @@ import (
 const (
 	guestCgroups   = "guests."
 	limitedCgroups = guestCgroups + "limited-"
+	adoptedCgroups = "adopted.limited-" // these outlive a fence
 	// cgroupName is the key in Process.Controls that is no file.
 	cgroupName = "name"
 	// entryTime is how long a new one may be empty: another arrival is about to enter it.
@@ -100,25 +101,51 @@ func (r *Restorer) enterCgroup() error {
 		return nil
 	case c == "":
 		return errors.New("it has cgroup limits, but this node has no cgroups")
-	case filepath.Dir(dir) != string(c) || !strings.HasPrefix(filepath.Base(dir), guestCgroups): // it is at home
+	case r.InJob():
+		return c.enter(r.PID(), r.Controls, adoptedCgroups)
+	case !c.ofGuests(dir): // it is at home
 		return nil
 	}
-	return c.enter(r.PID(), r.Controls)
+	return c.enter(r.PID(), r.Controls, limitedCgroups)
 }
 
-// enter puts a process into the cgroup of these limits, and removes those that nobody is in any more.
-func (c cgroups) enter(pid int, limits map[string]string) error {
-	name := limits[cgroupName]
-	if !strings.HasPrefix(name, limitedCgroups) || strings.Contains(name, "/") {
+func (c cgroups) ofGuests(dir string) bool {
+	return filepath.Dir(dir) == string(c) && strings.HasPrefix(filepath.Base(dir), guestCgroups)
+}
+
+// IsGuest reports whether a process is frozen while this node has no lease, and killed if it is declared dead.
+func IsGuest(pid int) bool {
+	c := cgroupsHere()
+	return c.ofGuests(c.of(pid))
+}
+
+// LeaveGuests makes a guest a local process with the same limits. It ignores other processes.
+func LeaveGuests(pid int) error {
+	c := cgroupsHere()
+	dir := c.of(pid)
+	if !c.ofGuests(dir) {
+		return nil
+	}
+	if limits := c.limits(dir); strings.HasPrefix(filepath.Base(dir), limitedCgroups) {
+		limits[cgroupName] = filepath.Base(dir)
+		return c.enter(pid, limits, adoptedCgroups)
+	}
+	return os.WriteFile(filepath.Join(string(c), keeper.LocalCgroup, "cgroup.procs"), fmt.Append(nil, pid), 0)
+}
+
+// enter puts a process into the cgroup with these limits whose name has a prefix, and removes the empty ones.
+func (c cgroups) enter(pid int, limits map[string]string, prefix string) error {
+	name, valid := strings.CutPrefix(limits[cgroupName], limitedCgroups)
+	if !valid || strings.Contains(name, "/") {
 		return fmt.Errorf("%w: invalid cgroup name", ErrDamaged)
 	}
-	earlier, _ := filepath.Glob(filepath.Join(string(c), limitedCgroups+"*"))
+	earlier, _ := filepath.Glob(filepath.Join(string(c), prefix+"*"))
 	for _, dir := range earlier {
 		if made, err := os.Stat(dir); err == nil && time.Since(made.ModTime()) > entryTime {
 			_ = os.Remove(dir)
 		}
 	}
-	dir := filepath.Join(string(c), name)
+	dir := filepath.Join(string(c), prefix+name)
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}

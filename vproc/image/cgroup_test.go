@@ -30,7 +30,7 @@ func TestLimitsOfCgroups(t *testing.T) {
 		}
 	}
 	testkit.NeedRoot(t, "reads files that nobody may read")
-	testkit.Must(t, c.enter(42, map[string]string{cgroupName: limitedCgroups + "1", "cpu.max": "1 2"}))
+	testkit.Must(t, c.enter(42, map[string]string{cgroupName: limitedCgroups + "1", "cpu.max": "1 2"}, limitedCgroups))
 	for file, want := range map[string]string{
 		"/cgroup.subtree_control": "+cpu", "/ssi/cgroup.subtree_control": "+cpu", "/ssi/rexec/cgroup.subtree_control": "+cpu",
 		"/ssi/rexec/guests.limited-1/cpu.max": "1 2", "/ssi/rexec/guests.limited-1/cgroup.procs": "42",

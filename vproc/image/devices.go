@@ -46,6 +46,8 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 	}
 	_, notTerminal := unix.IoctlGetTermios(f.own, unix.TCGETS)
 	switch {
+	case s.InJob() && !far:
+		err = errors.New("the device belongs to this node")
 	case notTerminal != nil && !disk && !random:
 		err = errors.New("the device keeps state for each open file, so it cannot be reopened")
 	case strings.HasSuffix(name, " (deleted)") || sys.Events(f.own, 0)&(unix.POLLERR|unix.POLLHUP) != 0:

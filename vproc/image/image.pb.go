@@ -60,6 +60,8 @@ type Process struct {
 	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
 	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
 	UsesTiles     bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
+	Job           []*Child               `protobuf:"bytes,62,rep,name=job,proto3" json:"job,omitempty"`                                                                                                          // from version 5 on: all processes of a job that the target adopts, including zombies
+	Stopped       bool                   `protobuf:"varint,63,opt,name=stopped,proto3" json:"stopped,omitempty"`                                                                                                 // by a signal; only in a job
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -326,6 +328,20 @@ func (x *Process) GetUsesTiles() bool {
 	return false
 }
 
+func (x *Process) GetJob() []*Child {
+	if x != nil {
+		return x.Job
+	}
+	return nil
+}
+
+func (x *Process) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
 func (x *Process) GetProvisional() bool {
 	if x != nil {
 		return x.Provisional
@@ -340,6 +356,7 @@ type Child struct {
 	Group         int32                  `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	Session       int32                  `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
 	Status        *uint32                `protobuf:"varint,4,opt,name=status,proto3,oneof" json:"status,omitempty"` // of wait(2), if it has ended
+	Parent        int32                  `protobuf:"varint,5,opt,name=parent,proto3" json:"parent,omitempty"`       // only in Process.job; 1 if that is not a member
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -398,6 +415,13 @@ func (x *Child) GetSession() int32 {
 func (x *Child) GetStatus() uint32 {
 	if x != nil && x.Status != nil {
 		return *x.Status
+	}
+	return 0
+}
+
+func (x *Child) GetParent() int32 {
+	if x != nil {
+		return x.Parent
 	}
 	return 0
 }
@@ -1077,7 +1101,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xec\v\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xaa\f\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1114,7 +1138,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x04used\x18\x1c \x01(\fR\x04used\x12\x18\n" +
 	"\acontext\x18< \x01(\rR\acontext\x12\x1d\n" +
 	"\n" +
-	"uses_tiles\x18= \x01(\bR\tusesTiles\x12 \n" +
+	"uses_tiles\x18= \x01(\bR\tusesTiles\x12\"\n" +
+	"\x03job\x18> \x03(\v2\x10.ssi.image.ChildR\x03job\x12\x18\n" +
+	"\astopped\x18? \x01(\bR\astopped\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
@@ -1130,12 +1156,13 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
 	"\x0eHugePagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x89\x01\n" +
 	"\x05Child\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
 	"\asession\x18\x03 \x01(\x05R\asession\x12\x1b\n" +
-	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01B\t\n" +
+	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01\x12\x16\n" +
+	"\x06parent\x18\x05 \x01(\x05R\x06parentB\t\n" +
 	"\a_status\"\xd0\x01\n" +
 	"\aMachine\x12\x16\n" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
@@ -1259,14 +1286,15 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
 	12, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
 	13, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
-	3,  // 13: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	4,  // 14: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	14, // 15: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	1,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
+	3,  // 14: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	4,  // 15: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	14, // 16: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }

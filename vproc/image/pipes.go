@@ -53,6 +53,9 @@ func (s *Snapshot) packets(f *openFile) bool {
 
 // leavePipe is for one that cannot be taken whole, for a reason.
 func (s *Snapshot) leavePipe(f *openFile, why error) error {
+	if s.InJob() {
+		return why
+	}
 	if !s.packets(f) && f.asStream(why) == nil {
 		return nil
 	}

@@ -38,7 +38,7 @@ func (s *Snapshot) Serve(inodes []uint32) error {
 
 // serve describes a file by the Keeper; without one, why is the error.
 func (s *Snapshot) serve(f *openFile, stream bool, why error) (err error) {
-	if s.keeper == nil || f.Passed || f.Flags&(unix.O_PATH|unix.O_DIRECT) != 0 {
+	if s.keeper == nil || s.InJob() || f.Passed || f.Flags&(unix.O_PATH|unix.O_DIRECT) != 0 {
 		return why
 	}
 	f.Kind, f.Inode, f.Stream = kindServed, 0, 0

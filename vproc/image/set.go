@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/usock"
 	"ssi/vproc/inject"
@@ -25,6 +26,7 @@ const kindCommon = "common"
 // Set is such processes while they are described. nil is that of one alone.
 type Set struct {
 	name    []byte
+	node    id.Node // where the members run
 	members []*inject.Process
 	files   []*commonFile        // of all members; nil: not looked at yet
 	inodes  map[[2]uint64]uint32 // those that are unlinked and described, by device and inode
@@ -41,8 +43,8 @@ type commonFile struct {
 }
 
 // NewSet makes one whose processes are described in this order. Their streams have its name.
-func NewSet(name []byte, members []*inject.Process) *Set {
-	s := &Set{name: name, members: members, inodes: map[[2]uint64]uint32{}}
+func NewSet(name []byte, node id.Node, members []*inject.Process) *Set {
+	s := &Set{name: name, node: node, members: members, inodes: map[[2]uint64]uint32{}}
 	s.others = &others{but: s.Has}
 	return s
 }

@@ -78,7 +78,7 @@ func SharesMemory(pid int) bool {
 
 // takeShared gives an area its Inode if it is of such an object.
 func (s *Snapshot) takeShared(a area) error {
-	if s.keeper == nil || !a.mayBeShared() {
+	if s.keeper == nil || !a.mayBeShared() || s.copiesShared(a.name) && !a.has("um") && !a.has("uw") {
 		return nil
 	}
 	var held api.HeldMemory
@@ -88,7 +88,9 @@ func (s *Snapshot) takeShared(a area) error {
 	} else if err != nil {
 		return err
 	}
-	s.leases = append(s.leases, held)
+	if s.leases = append(s.leases, held); s.InJob() && held.Home == s.set.node {
+		return errors.New("the shared memory is stored on this node")
+	}
 	i := slices.IndexFunc(s.Inodes, func(in *Inode) bool { return in.is(held) })
 	if i < 0 {
 		i, s.links = len(s.Inodes), append(s.links, "")
@@ -128,7 +130,7 @@ func (r *Restorer) findShared(in *Inode) (int, error) {
 
 // takeAliased gives an open file its Inode if it is one of /dev/shm that all nodes see.
 func (s *Snapshot) takeAliased(f *openFile) (bool, error) {
-	if s.keeper == nil || !strings.HasPrefix(f.link, shmDir) {
+	if s.keeper == nil || !strings.HasPrefix(f.link, shmDir) || s.copiesShared(f.link) {
 		return false, nil
 	}
 	in := &Inode{Path: []byte(f.link), Mode: f.stat.Mode, Number: f.stat.Ino, Written: true}

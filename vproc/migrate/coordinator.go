@@ -34,6 +34,7 @@ const maxMigrations = 24
 // CoordinatorConfig configures a Coordinator.
 type CoordinatorConfig struct {
 	Node   id.Node
+	RunDir string // that of the Engine
 	Peers  protocol.Opener
 	Places *place.Table
 	Own    *proc.Own // the node daemon's own privileges
@@ -52,6 +53,8 @@ type CoordinatorConfig struct {
 	WatchSurrogate func(id.PID)
 	// OutageWithin reports whether this node was out of contact with the cluster during the given period.
 	OutageWithin func(time.Duration) bool
+	// Adopted, if set, reports whether a process of another home node runs here without a surrogate.
+	Adopted func(id.PID) bool
 	// HasLeft reports whether a node is not a member.
 	HasLeft func(id.Node) bool
 	// Go runs a function on a goroutine that the daemon waits for. It returns false during shutdown.
@@ -90,47 +93,64 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 			return co.HandleMigrate(ctx, call, in)
 		})
 	}
-	if len(in.With) > 0 {
-		return co.migrateGroup(ctx, call, in)
+	if len(in.With) > 0 || in.Job {
+		all, err := co.MigrateTogether(ctx, call.Peer, in)
+		if err != nil {
+			return err
+		}
+		return call.Reply(api.Migrated{With: all})
 	}
 	m := &source{order: order{MigrateProcess: in, By: call.Peer}}
 	if err := co.migrate(ctx, m); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", in.PID, err)
 	}
+	if len(m.members) > 0 {
+		return call.Reply(api.Migrated{With: m.members})
+	}
 	return call.Reply(m.result)
 }
 
-// migrateGroup serves a request for several processes. It skips those that have exited.
-func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+// MigrateTogether serves a request for several processes, and returns the migrations. It skips those that have exited.
+// The processes are a job if one of them is adopted.
+func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer,
+	in api.MigrateProcess) (all []api.Migration, err error) {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
 	if len(pids) > maxGroupSize {
-		return errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
+		return nil, errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
 			maxGroupSize)
 	}
+	in.Job = in.Job || slices.ContainsFunc(pids, co.isAdopted)
 	var g group
 	for _, pid := range pids {
-		m := &source{order: order{MigrateProcess: in, By: call.Peer, NoPrecopy: true}}
+		m := &source{order: order{MigrateProcess: in, By: by, NoPrecopy: true}}
 		m.PID, m.With = pid, nil
 		if err := co.check(m); err == nil {
 			g = append(g, m)
 		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
-			return errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", pid, err)
+			return nil, errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", pid, err)
 		}
 	}
 	if err := co.attemptAll(ctx, g); err != nil {
-		return errno.New(errno.KindOf(err), "", 0, "cannot migrate the processes: %w", err)
+		return nil, errno.New(errno.KindOf(err), "", 0, "cannot migrate the processes: %w", err)
 	}
-	var all api.Migrated
+	if len(g) > 0 && len(g[0].members) > 0 {
+		return g[0].members, nil
+	}
 	for _, m := range g {
 		if m.result.PID != 0 {
-			all.With = append(all.With, m.result)
+			all = append(all, m.result)
 		}
 	}
-	return call.Reply(all)
+	return all, nil
 }
+
+func (co *Coordinator) isAdopted(pid id.PID) bool { return co.c.Adopted != nil && co.c.Adopted(pid) }
 
 // migrate migrates a local process. On error the process is unchanged.
 func (co *Coordinator) migrate(ctx context.Context, m *source) error {
+	if m.Call == nil && co.isAdopted(m.PID) {
+		m.Job, m.NoPrecopy = true, true
+	}
 	order := m.order
 	err := co.attempt(ctx, m)
 	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
@@ -195,8 +215,11 @@ func (co *Coordinator) check(m *source) error {
 	if !co.isMigrating(m.PID) {
 		defer usage.Spare(co.lifetime, int(m.PID))()
 	}
-	return cmp.Or(m.checkPermission(), image.Unfit(int(m.PID), m.Filters), m.checkProcessSpace(),
-		keeper.CheckDeviceNumbers())
+	unfit := image.Unfit(int(m.PID), m.Filters)
+	if m.Job && errors.Is(unfit, image.ErrStopped) {
+		unfit = nil
+	}
+	return cmp.Or(m.checkPermission(), unfit, m.checkProcessSpace(), keeper.CheckDeviceNumbers())
 }
 
 // Fixed returns an error if even root cannot migrate a process, because it is pinned or outside the process space. It
@@ -215,6 +238,8 @@ func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
 		if err := co.submit(ctx, g, true); !errors.Is(err, errIndirect) {
 			return err
 		}
+	} else if g[0].Job {
+		return errno.New(errno.Unavailable, "", co.c.Node, "rexecd is starting, or is still of an earlier release")
 	}
 	opening, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()

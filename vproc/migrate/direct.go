@@ -22,14 +22,20 @@ func (eng *Engine) dial(ctx context.Context, n id.Node, connType byte) (net.Conn
 // could.
 func (g group) connectDirect(ctx context.Context, eng *Engine) bool {
 	for _, m := range g {
-		conn, err := eng.dial(ctx, m.To, protocol.ConnMigration)
-		if err != nil {
+		if m.connect(ctx, eng) != nil {
 			return false
 		}
+	}
+	return true
+}
+
+func (m *source) connect(ctx context.Context, eng *Engine) error {
+	conn, err := eng.dial(ctx, m.To, protocol.ConnMigration)
+	if err == nil {
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 		m.setStream(conn)
 	}
-	return true
+	return err
 }
 
 // openTunnel starts to open a packet tunnel to the owner of a socket, unless there is one. It does not block.

@@ -38,7 +38,7 @@ func (g group) openEarly(eng *Engine) {
 		return
 	}
 	m := g[0]
-	if m.guessed || !m.Direct || m.DryRun || m.goesHome() {
+	if m.guessed || !m.Direct || m.Job || m.DryRun || m.goesHome() {
 		return
 	}
 	m.guessed = true
@@ -75,7 +75,11 @@ func (m *source) opening(req *protocol.Request, flags uint8) ([]byte, error) {
 	if req.Exact {
 		flags |= flagExact
 	}
-	return req.Append(wire.Append(nil, streamHeader{Home: m.PID.Home(), Inode: m.Inode, Flags: flags}))
+	header := streamHeader{Home: m.PID.Home(), Inode: m.Inode, Flags: flags}
+	if req.Adopted {
+		header.Home, header.Flags = m.result.From, flags|flagAdopted
+	}
+	return req.Append(wire.Append(nil, header))
 }
 
 // awaitEarly waits for the target's answer to the guess, if there is one.

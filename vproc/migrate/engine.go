@@ -115,6 +115,9 @@ func (eng *Engine) DeclaredDead() { eng.steering.DeclaredDead() }
 // InUse reports whether any process depends on socket forwarding or post-copy.
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 
+// Served is steer.Steering.Served.
+func (eng *Engine) Served() []string { return eng.steering.Served() }
+
 // Resumable reports whether no process is arriving and no post-copy is in progress.
 func (eng *Engine) Resumable() bool {
 	eng.c.Lock.Lock()

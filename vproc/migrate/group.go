@@ -64,8 +64,7 @@ func (g group) seize(eng *Engine) error {
 
 // ignoreExited is like wrapError, but ignores the error if m is one of several processes and has exited.
 func (g group) ignoreExited(m *source, err error) error {
-	if err == nil || len(g) == 1 ||
-		protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) != protocol.CallerGone {
+	if err == nil || len(g) == 1 || !m.exited() {
 		return g.wrapError(m, err)
 	}
 	m.result.PID = 0

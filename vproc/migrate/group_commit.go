@@ -34,10 +34,10 @@ type storedMember struct {
 	Dump   []byte              // a part of the image.Process
 }
 
-// storeCommit stores the decision to commit a group. It returns nil for a single process, and if the next rexecd
-// could not finish.
+// storeCommit stores the decision to commit a group. It returns nil for a single process that is not a job, and if
+// the next rexecd could not finish.
 func (g group) storeCommit(eng *Engine, shares bool) *keeper.Record {
-	if len(g) == 1 || slices.ContainsFunc(g, func(m *source) bool { return m.record == nil }) {
+	if len(g) == 1 && !g[0].Job || slices.ContainsFunc(g, func(m *source) bool { return m.record == nil }) {
 		return nil
 	}
 	c := storedCommit{Shares: shares}

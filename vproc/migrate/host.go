@@ -26,6 +26,11 @@ type Host interface {
 	IsIntermediate(pid int32) bool
 	// IsPlaceholder reports whether a process only holds the PID of a remote process.
 	IsPlaceholder(pid int32) bool
+	// HasCaller reports whether a process is that of a command.
+	HasCaller(pid int32) bool
+	// Depart ends a frozen member of a job after its commit or, on its home node, turns it into its holder. migrated
+	// has the siginfo_t of the pending signals that the copy has.
+	Depart(p *inject.Process, to id.Node, token [protocol.TokenSize]byte, migrated [][]byte)
 }
 
 // Outgoing is a command that migrates away from a node other than its home. A value serves one attempt.
@@ -53,6 +58,7 @@ type Outgoing interface {
 type Incoming interface {
 	GuestProcess
 	HomeProcess
+	JobProcess
 	Outcome
 
 	// ForwardChildSignals makes signals sent through the process's pidfds reach its remote children.
@@ -95,6 +101,16 @@ type HomeProcess interface {
 	// ReplaceSurrogate irreversibly turns the released surrogate into an idle root process with those streams, and
 	// calls restore as Create does. On error the process is killed. If bind is set, a crash kills it too.
 	ReplaceSurrogate(children []*image.Child, streams []*os.File, bind bool, restore func(*inject.Process) error) error
+}
+
+// JobProcess prepares GuestProcess for the members of a job, on any node.
+type JobProcess interface {
+	// HoldsAny reports whether this node holds one of the IDs for an adopted process.
+	HoldsAny(ids []int32) bool
+	// FreeIDs ends those holds. After success, done must be called when the process runs or never will.
+	FreeIDs(ids []int32) (done func(), err error)
+	// CreateJob creates a placeholder for each member. end must be called like done, even after an error.
+	CreateJob(tree []*image.Child) (end func(), err error)
 }
 
 // Outcome tells the target whether the source has committed. The answer can come from the migration stream, from a

@@ -65,8 +65,8 @@ func (g group) attempt(eng *Engine) (err error) {
 // migrateFrozen performs steps 3 to 5. The child of rfork starts here, because it is created frozen.
 func (g group) migrateFrozen(eng *Engine) error {
 	var set *image.Set
-	if len(g) > 1 {
-		set = image.NewSet(g[0].Token[:], g.processes())
+	if len(g) > 1 || len(g) == 1 && g[0].Job {
+		set = image.NewSet(g[0].Token[:], eng.c.Node, g.processes())
 	}
 	defer g.endRoutes()
 	g.openEarly(eng) // if that was too early for prepare
@@ -161,7 +161,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 		return err
 	}
 	s, err := image.Take(m.p, m.survey, m.Filters,
-		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set})
+		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set, Job: m.tree})
 	if err != nil {
 		return err
 	}
@@ -225,6 +225,7 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	if r.Close(); err != nil {
 		return err
 	}
+	stopAgain(r.Process)
 	t.reportReady()
 	r.Account().Book(p.PID)
 	if err = t.awaitDecision(); err == nil {
@@ -367,7 +368,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		}
 	}
 	g.announceCommit()
-	if i := slices.IndexFunc(g, func(m *source) bool { return m.p.GroupStopped() }); i >= 0 { // the copy would run
+	if i := slices.IndexFunc(g, (*source).stoppedLate); i >= 0 { // the copy would run
 		g.discardCopies()
 		return g.wrapError(g[i], image.ErrStopped)
 	}
@@ -421,10 +422,10 @@ func (g group) endOriginals(eng *Engine, share bool) (left group, err error) {
 	return left, err
 }
 
-// mustNotResume reports whether a guest must die if rexecd crashes during a commit that is not stored. It must if it
-// is not parked, or if it would take the departure of a child for that child's death.
+// mustNotResume reports whether a process must die if rexecd crashes during a commit that is not stored. A member of a
+// job must. So must a guest that is not parked, or that would take the departure of a child for that child's death.
 func (g group) mustNotResume(m *source) bool {
-	return m.Guest && (m.record == nil ||
+	return m.Job || m.Guest && (m.record == nil ||
 		slices.ContainsFunc(m.snapshot.Children, func(c *image.Child) bool { return g.has(c.Pid) }))
 }
 

@@ -20,6 +20,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/rexec/stdio"
@@ -51,7 +52,7 @@ const (
 	replyLeftHome    = protocol.KindPlaced // a process (4 bytes) has left its home
 	replyDone        = protocol.KindExit   // a list of api.Migration as JSON; or KindError
 
-	replyCommitting = protocol.KindSignal // the commit is next; the node daemon answers with commitAck
+	replyCommitting = protocol.KindSignal // the commit is next, with a job's PIDs; answered by commitAck
 	replyCommitted  = protocol.KindClosed // a process (4 bytes) runs on the target
 	replyIndirect   = protocol.KindWanted // a direct order was not started; replaces replyDone
 )
@@ -108,6 +109,8 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 		switch k, data, err := in.Next(); {
 		case err != nil:
 			return errno.New(errno.Unknown, "", co.c.Node, "rexecd exited during the migration: %w", err)
+		case k == replyDone && m.Job:
+			return json.Unmarshal(data, &m.members)
 		case k == replyDone:
 			results := make([]*api.Migration, len(g))
 			for i, m := range g {
@@ -123,7 +126,7 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 			co.c.Places.Away(pid, m.To)
 			co.c.WatchSurrogate(pid)
 		case k == replyCommitting:
-			co.beginCommit(g)
+			defer co.beginCommit(g, data)()
 			_, _ = daemon.Write([]byte{commitAck}) // the next read reports any error
 		case k == replyCommitted && len(data) == 4:
 			co.c.Places.EndCommit(id.PID(binary.BigEndian.Uint32(data)))
@@ -138,15 +141,26 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 }
 
 // beginCommit waits until no signal is on its way to the processes. A user can stop the helper that sends one, so the
-// wait is limited.
-func (co *Coordinator) beginCommit(g group) {
+// wait is limited. members is the payload of replyCommitting. end must be called after the migration.
+func (co *Coordinator) beginCommit(g group, members []byte) (end func()) {
 	ctx, cancel := context.WithTimeout(co.lifetime, protocol.GraceTimeout)
 	defer cancel()
-	pids := make([]id.PID, len(g))
-	for i, m := range g {
-		pids[i] = m.PID
+	var pids []id.PID
+	for _, m := range g {
+		pids = append(pids, m.PID)
 	}
-	co.c.Places.BeginCommit(ctx, pids)
+	found := make([]id.PID, len(members)/4)
+	wire.Decode(members, found)
+	found = slices.DeleteFunc(found, func(pid id.PID) bool { return g.has(int32(pid)) })
+	for _, pid := range found {
+		co.c.Places.BeginDeparture(pid)
+	}
+	co.c.Places.BeginCommit(ctx, append(pids, found...))
+	return func() {
+		for _, pid := range found {
+			co.c.Places.EndDeparture(pid)
+		}
+	}
 }
 
 // announceCommit has the node daemon hold back further signals to the processes. A guest waits for that, because it
@@ -156,7 +170,13 @@ func (g group) announceCommit() {
 	if !m.ReportCommit {
 		return
 	}
-	m.reply(replyCommitting)
+	var members []byte
+	for _, m := range g {
+		if m.Job {
+			members = wire.Append(members, m.PID)
+		}
+	}
+	m.reply(replyCommitting, members...)
 	if !slices.ContainsFunc(g, func(m *source) bool { return m.Guest }) {
 		return
 	}
@@ -206,10 +226,15 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 	defer cancel()
 	listener.Go(func() { daemon.listen(cancel) })
 	var answer []byte
-	if err == nil && g[0].Direct && !g.connectDirect(ctx, eng) {
+	switch {
+	case err != nil:
+		answer = answerFor(nil, err)
+	case g[0].Job:
+		answer = answerFor(eng.migrateJob(ctx, g))
+	case g[0].Direct && !g.connectDirect(ctx, eng):
 		answer = protocol.Frame(replyIndirect)
-	} else {
-		answer = eng.carryOut(g, err)
+	default:
+		answer = answerFor(slices.Clone(g), eng.carryOut(g))
 	}
 	if len(g) > 0 && g[0].Direct {
 		g.closeStreams() // before the answer, so that a new migration can follow at once
@@ -227,25 +252,27 @@ func (g group) closeStreams() {
 	}
 }
 
-// carryOut performs the orders unless err is set, and returns the answer for the node daemon.
-func (eng *Engine) carryOut(g group, err error) []byte {
-	var results []*api.Migration
+// carryOut performs the orders, and sorts them.
+func (eng *Engine) carryOut(g group) (err error) {
 	for _, m := range g {
-		m.result.PID, m.result.From, m.result.To = m.PID, eng.c.Node, m.To
-		m.pageService, results = eng.pages, append(results, &m.result)
-		eng.awaitPending(int32(m.PID))
-		m.awaitPull(eng.ctx, m.PID)
-		m.postcopyLikely = m.expectsPostcopy()
+		m.begin(eng)
 	}
-	switch g.sort(); {
-	case err != nil:
-	case g[0].Fork:
+	if g.sort(); g[0].Fork {
 		err = sys.OnThread(func() error { return eng.fork(g[0]) })
-	default:
+	} else {
 		err = g.migrate(eng)
 	}
 	for _, m := range g {
 		err = cmp.Or(err, m.awaitPages())
+	}
+	return err
+}
+
+// answerFor returns the last reply to the node daemon.
+func answerFor(g group, err error) []byte {
+	var results []*api.Migration
+	for _, m := range g {
+		results = append(results, &m.result)
 	}
 	if e, ours := errors.AsType[*errno.Error](err); ours {
 		return (&protocol.Failure{Err: e}).Frame()

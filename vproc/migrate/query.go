@@ -22,23 +22,26 @@ type CommitQuery struct {
 	Guest   bool             // the source is not the home node
 }
 
-// sendQuery makes the node daemon call WasAborted.
+// Committed is an answer to a CommitQuery for a member of a job. The others are those to a protocol.CallerQuery.
+const Committed = 'c'
+
+// sendQuery makes the node daemon call AskSource.
 func (t *target) sendQuery() {
 	t.engine.c.Notify(protocol.Message(protocol.MsgCommitQuery, wire.Append(nil, t.query)...))
 }
 
-// WasAborted asks the source of a migration whether it was aborted. It returns false if there is no answer.
-func WasAborted(ctx context.Context, peers protocol.Opener, a CommitQuery) bool {
+// AskSource returns the source's answer to a query, or protocol.CallerAlive if there is none.
+func AskSource(ctx context.Context, peers protocol.Opener, a CommitQuery) byte {
 	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
 	conn, err := peers.OpenBulk(ctx, a.Node, BulkCommitQuery, wire.Append(nil, a))
 	if err != nil {
-		return false
+		return protocol.CallerAlive
 	}
 	defer func() { _ = conn.Close() }()
-	var answer [1]byte
-	_, err = io.ReadFull(protocol.TimeoutConn{Conn: conn}, answer[:])
-	return err == nil && answer[0] == protocol.CallerGone
+	answer := [1]byte{protocol.CallerAlive}
+	_, _ = io.ReadFull(protocol.TimeoutConn{Conn: conn}, answer[:]) // the target asks again
+	return answer[0]
 }
 
 // HandleDoubts answers a CommitQuery. The answer is protocol.CallerGone if no surrogate will ever connect to the
@@ -53,6 +56,9 @@ func (co *Coordinator) HandleDoubts(header []byte, conn net.Conn) {
 	if gone && !d.Guest || isDetached(d.Session) && NotSurrogate(d.Session) ||
 		!d.Guest && isOtherSurrogate(d.Session) || co.wasAborted(d.Session.Token) {
 		answer = protocol.CallerGone
+	}
+	if markOf(co.c.RunDir, d.Session.Token).exists() { // last, because it is created before the process ends
+		answer = Committed
 	}
 	_, _ = protocol.TimeoutConn{Conn: conn}.Write([]byte{answer})
 }

@@ -20,7 +20,8 @@ import (
 	"ssi/vproc/trampoline"
 )
 
-// route holds the steps that depend on whether the source is the home node (homeRoute) or not (guestRoute).
+// route holds the steps that depend on whether the source is the home node (homeRoute) or not (guestRoute), unless the
+// process is a member of a job (jobRoute).
 type route interface {
 	// dumpCommand dumps the process and returns the command that it will be on the target.
 	dumpCommand(set *image.Set) (*protocol.Request, error)
@@ -33,7 +34,9 @@ type route interface {
 }
 
 func (eng *Engine) chooseRoute(m *source) (route, error) {
-	if m.Guest {
+	if m.Job {
+		return &jobRoute{source: m, engine: eng}, nil
+	} else if m.Guest {
 		return eng.newGuestRoute(m)
 	}
 	return &homeRoute{source: m, engine: eng}, nil
@@ -175,7 +178,7 @@ func (eng *Engine) newGuestRoute(m *source) (route, error) {
 	var c Outgoing // a command is served shortly after it starts to run
 	if !poll.Until(eng.ctx, protocol.GraceTimeout,
 		func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
-		return nil, errors.New("it has lost its surrogate on its home node, so it must stay on this node")
+		return nil, errors.New("it has no surrogate on its home node, so only `migrate` can move it")
 	}
 	if trampoline.Runs(int(m.PID)) {
 		return nil, fmt.Errorf("it is still waiting for its program or working directory; %w", socket.ErrBusy)
@@ -209,7 +212,7 @@ func (m *guestRoute) resumeCopy() error {
 	return m.write(frameCommit)
 }
 
-func (m *guestRoute) sendLateSignals() {
+func (m *source) sendLateSignals() {
 	for _, raw := range m.lateSignals {
 		if info := sys.DecodeSiginfo(raw); !protocol.IsTimerSignal(&info) {
 			_, _ = m.stream.Write(protocol.InfoFrame(&info))

@@ -37,9 +37,12 @@ type source struct {
 	p           *inject.Process // set while the process is frozen here
 	record      *keeper.Record  // set while it is parked
 	route       route
-	guessed     bool   // see openEarly
-	guess       *guess // nil unless it was sent
-	prefix      []byte // precedes the next head of an image
+	tree        []*image.Child  // for a member of a job, all members
+	members     []api.Migration // in the node daemon, the results for a job
+	confirmed   bool            // the target has reported that the copy runs
+	guessed     bool            // see openEarly
+	guess       *guess          // nil unless it was sent
+	prefix      []byte          // precedes the next head of an image
 	survey      *image.Survey
 	snapshot    *image.Snapshot
 	lateSignals [][]byte // see Snapshot.Later
@@ -64,7 +67,20 @@ func (m *source) hangUp() {
 	_, _ = io.Copy(io.Discard, m.stream.Conn)
 }
 
-func (m *source) goesHome() bool { return m.To == m.PID.Home() }
+// goesHome reports whether the process will replace its surrogate.
+func (m *source) goesHome() bool { return !m.Job && m.To == m.PID.Home() }
+
+// stoppedLate reports whether a signal has stopped the process, and its snapshot does not say so.
+func (m *source) stoppedLate() bool { return m.p.GroupStopped() && !m.snapshot.Stopped }
+
+// begin waits for the end of the process's previous migration, and initializes m in rexecd.
+func (m *source) begin(eng *Engine) {
+	m.result.PID, m.result.From, m.result.To = m.PID, eng.c.Node, m.To
+	m.pageService = eng.pages
+	eng.awaitPending(int32(m.PID))
+	m.awaitPull(eng.ctx, m.PID)
+	m.postcopyLikely = m.expectsPostcopy()
+}
 
 func (m *source) seize(eng *Engine) (err error) {
 	m.began = time.Now()
@@ -163,7 +179,7 @@ func (m *source) next(sent error) (protocol.Kind, []byte, error) {
 func (m *source) awaitRun(sent error) error {
 	m.committed = true
 	_, err := m.expect(frameRunning, sent)
-	m.result.Frozen = time.Since(m.began).Microseconds()
+	m.confirmed, m.result.Frozen = err == nil, time.Since(m.began).Microseconds()
 	return err
 }
 

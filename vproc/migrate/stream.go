@@ -38,7 +38,7 @@ const (
 
 // streamHeader starts a BulkMigration stream.
 type streamHeader struct {
-	Home  id.Node // the node with the surrogate
+	Home  id.Node // the node with the surrogate; for a job, the source
 	Inode uint64  // inode of the process's pidfd on the source
 	Flags uint8
 }
@@ -48,6 +48,7 @@ const (
 	flagExact    = 1 << iota // see protocol.Request.Exact
 	flagEarly                // see early.go
 	flagPostcopy             // with flagEarly: the source expects to use post-copy
+	flagAdopted              // see protocol.Request.Adopted; the version of the image makes older versions refuse it
 )
 
 // dumpTimeout is how long the target waits while the source freezes and dumps the process; see awaitPull.

@@ -89,6 +89,7 @@ func readOpening(conn net.Conn) (header streamHeader, req *protocol.Request, out
 	if err != nil || req == nil || req.Spec.Place.PID == 0 {
 		return header, nil, nil, cmp.Or(err, resume.ErrFrame)
 	}
+	req.Adopted = header.Flags&flagAdopted != 0
 	if req.Exact = header.Flags&flagExact != 0; header.Flags&flagEarly != 0 {
 		outline, err = image.ReadOutline(protocol.TimeoutConn{Conn: conn})
 	}
@@ -151,7 +152,12 @@ func (t *target) restore(outline *image.Process) error {
 	}
 	t.awaitEarlierGroup(in.Process.Set)
 	defer t.join(in.Process.Set)()
-	if t.atHome {
+	switch {
+	case in.Process.InJob() != t.request.Adopted:
+		return resume.ErrFrame
+	case t.request.Adopted:
+		return t.restoreMember(in)
+	case t.atHome:
 		return t.restoreHome(in)
 	}
 	return t.restoreGuest(in.Process, in)

@@ -1,10 +1,11 @@
 // Package place tracks the location of processes that do not run on the node that their PID indicates.
 //
-// A PID identifies the node that allocated it, its home node, where nearly every process runs. There are three
+// A PID identifies the node that allocated it, its home node, where nearly every process runs. There are four
 // exceptions:
 //
 //   - A local surrogate represents a process that runs on another node.
 //   - A process that runs locally for a remote surrogate has another node's PID.
+//   - A local holder has the PID of a process that another node has adopted (package adoption).
 //   - A placeholder process (package standin) reserves the PID of a remote parent or process group.
 //
 // Each node has one Table. Package rexec updates it when it migrates a process. /proc, the process list and system
@@ -20,6 +21,7 @@
 package place
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -38,6 +40,7 @@ type Table struct {
 
 	mu       sync.RWMutex
 	away     map[id.PID]id.Node // surrogates of this node, and where what they stand for lives
+	held     map[id.PID]id.Node // adopted processes of this node, and their hosts
 	here     map[id.PID]bool    // processes that live here for surrogates of other nodes
 	standIns map[id.PID]bool
 	watch    func(Snapshot)
@@ -47,7 +50,7 @@ type Table struct {
 // New makes the table of node self.
 func New(self id.Node) *Table {
 	return &Table{self: self, away: map[id.PID]id.Node{}, here: map[id.PID]bool{}, standIns: map[id.PID]bool{},
-		transits: newTransits(), watch: func(Snapshot) {}}
+		held: map[id.PID]id.Node{}, transits: newTransits(), watch: func(Snapshot) {}}
 }
 
 // Snapshot is where processes live.
@@ -68,7 +71,9 @@ func (t *Table) Watch(f func(Snapshot)) {
 func (t *Table) changed() { t.watch(t.snapshot()) }
 
 func (t *Table) snapshot() Snapshot {
-	return Snapshot{Away: maps.Clone(t.away), Here: slices.Collect(maps.Keys(t.here))}
+	away := maps.Clone(t.away)
+	maps.Copy(away, t.held)
+	return Snapshot{Away: away, Here: slices.Collect(maps.Keys(t.here))}
 }
 
 // Snapshot is where processes live now.
@@ -88,6 +93,19 @@ func (t *Table) Away(pid id.PID, node id.Node) {
 	t.away[pid] = node
 	t.keep(pid, node)
 	t.recordGroups(pid)
+	t.changed()
+}
+
+// SetHeld records which node has adopted a process of this node, or with 0 that none has.
+func (t *Table) SetHeld(pid id.PID, host id.Node) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.held[pid] = host; host == 0 {
+		delete(t.held, pid)
+	}
+	if host == 0 && t.arriving[pid] {
+		t.recordArrival(pid)
+	}
 	t.changed()
 }
 
@@ -160,6 +178,7 @@ func (t *Table) ForgetGuests() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	clear(t.here)
+	clear(t.held)
 	clear(t.standIns)
 	clear(t.arriving)
 	t.changed()
@@ -172,16 +191,18 @@ func (t *Table) Lives(pid id.PID) (node id.Node, ok bool) {
 	if t.here[pid] {
 		return t.self, true
 	}
-	node, ok = t.away[pid]
-	return node, ok
+	node = t.elsewhere(pid)
+	return node, node != 0
 }
 
 // Elsewhere is the other node on which the process of the surrogate pid lives, or 0.
 func (t *Table) Elsewhere(pid id.PID) id.Node {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.away[pid]
+	return t.elsewhere(pid)
 }
+
+func (t *Table) elsewhere(pid id.PID) id.Node { return cmp.Or(t.away[pid], t.held[pid]) }
 
 // Here reports whether the process lives here though its home is another node.
 func (t *Table) Here(pid id.PID) bool {
@@ -198,7 +219,7 @@ func (t *Table) Hidden(pid id.PID) bool {
 }
 
 func (t *Table) hidden(pid id.PID) bool {
-	return t.away[pid] != 0 || t.standIns[pid] || pid.Home() != t.self && !t.here[pid]
+	return t.elsewhere(pid) != 0 || t.standIns[pid] || pid.Home() != t.self && !t.here[pid]
 }
 
 // Substitutes is the surrogates and stand-ins of this node.
@@ -214,7 +235,7 @@ func (t *Table) OwnStandIns() []id.PID {
 	defer t.mu.RUnlock()
 	var own []id.PID
 	for pid := range t.standIns {
-		if pid.Home() == t.self {
+		if pid.Home() == t.self && t.held[pid] == 0 {
 			own = append(own, pid)
 		}
 	}

@@ -36,6 +36,15 @@ type Places interface {
 	// after, respectively.
 	Claim(p proc.Place, f standin.Family) error
 	Placed(p proc.Place)
+	// CreateJob creates the placeholders from which Create makes the members of a job. EndJob must follow.
+	CreateJob(ctx context.Context, members []standin.Member) error
+	EndJob(members []standin.Member)
+	// Reserve holds an ID with a placeholder until Unreserve. YieldReserved is like Yield for that placeholder.
+	Reserve(ctx context.Context, pid int32) error
+	Unreserve(pid int32)
+	YieldReserved(pid int32) bool
+	// Tidy ends the placeholders that nothing needs, and waits until their IDs are free.
+	Tidy()
 	// Foreground makes group the foreground of the terminal of a session.
 	Foreground(session, group int32) error
 	// Gone reports that a process, which may be a parent or leader here, has exited on its home node.

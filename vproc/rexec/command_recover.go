@@ -37,6 +37,7 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate
 	locks := r.recoverLocks(keep)
 	commands := r.loadAll(keep, locks)
 	intermediates := r.intermediates.findInherited(commands, migrations.Restoring)
+	r.holders.recover(intermediates)
 	orphans := r.procs.recorded(orphanRecord)
 	var placed []standin.Survivor
 	resumed := map[int32]bool{}
@@ -69,6 +70,9 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate
 	}
 	for _, p := range orphans {
 		r.procs.restoreOrphan(p)
+		r.adopted.adopt(p, p.session)
+		r.adopted.leaveGuests(p.pid) // release e6d5524d does not
+		_ = p.pidfd.Close()          // as in command.serve
 	}
 	for _, unclaimed := range locks {
 		r.releaseAfterHangup(unclaimed)
@@ -84,7 +88,9 @@ func (r *commandRunner) resumeAll(commands []*command, intermediates map[int32]*
 		if migrations.Arriving(c.req.Session.Token) {
 			delete(intermediates, c.p.pid)
 			r.nodeLink.setPlaceholder(c.p.pid, c.p.alive())
-			r.procs.attach(c.p)
+			if r.procs.attach(c.p); c.req.Adopted {
+				r.adopted.add(c.p, true)
+			}
 			continue
 		}
 		if migrations.Leaving(c.p.pid) {
@@ -274,6 +280,12 @@ func (c *command) recoverStop(was bool) bool {
 func (c *command) serveRecovered() {
 	defer c.runner.dismiss(c)
 	defer c.runner.sessions.unbind(c)
+	if c.req.Adopted { // the previous rexecd has resumed it
+		c.publishMember()
+		c.finishMember()
+		c.journal.Close()
+		return
+	}
 	if c.identity.PID != 0 && c.committed == nil && c.journal.State().Sent == 0 {
 		c.write(protocol.Frame(protocol.KindPlaced))
 	}

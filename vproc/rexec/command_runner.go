@@ -26,6 +26,8 @@ type commandRunner struct {
 	intermediates *intermediateTable
 	mirrors       *childMirrors
 	programs      *programStore
+	adopted       *adoptedTable
+	holders       *holderTable
 
 	terminals *stdio.TerminalTable
 	store     *keeper.Shelf // stores the journals; set by recoverCommands

@@ -5,7 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"ssi/internal/id"
 	"ssi/internal/resume"
+	"ssi/internal/wire"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
@@ -23,14 +25,16 @@ type nodeLink struct {
 	placeholders map[int32]bool
 	placed       map[int32]bool
 	arriving     map[int32]bool
-	leaseTimer   *time.Timer // fences unless the node daemon reconnects; nil before the first disconnection
+	held         map[int32]id.Node // the hosts of this node's adopted processes
+	homes        map[id.Node]bool  // the nodes that notifyHome has named
+	leaseTimer   *time.Timer       // fences unless the node daemon reconnects; nil before the first disconnection
 	lease        time.Duration
 	direct       bool // DaemonConfig.Direct is set
 }
 
-func newNodeLink() *nodeLink {
+func newNodeLink(self id.Node) *nodeLink {
 	return &nodeLink{more: make(chan struct{}, 1), placeholders: map[int32]bool{}, placed: map[int32]bool{},
-		arriving: map[int32]bool{}}
+		arriving: map[int32]bool{}, held: map[int32]id.Node{}, homes: map[id.Node]bool{self: true}}
 }
 
 func (n *nodeLink) close() {
@@ -98,6 +102,33 @@ func (n *nodeLink) setArriving(pid int32, is bool) {
 	n.update(protocol.MsgArriving, n.arriving, pid, is)
 }
 
+// setHeld tells the node daemon which node has adopted a process of this node, or with 0 that none has.
+func (n *nodeLink) setHeld(pid int32, host id.Node) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.held[pid] == host {
+		return
+	}
+	if n.held[pid] = host; host == 0 {
+		delete(n.held, pid)
+	}
+	n.put(heldMessage(pid, host))
+}
+
+func heldMessage(pid int32, host id.Node) []byte {
+	return protocol.Message(protocol.MsgHeld, wire.Append(wire.Append(nil, pid), host)...)
+}
+
+// notifyHome makes a node ask for its adopted processes, now and after each reconnection.
+func (n *nodeLink) notifyHome(home id.Node) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if home != 0 {
+		n.homes[home] = true
+		n.put(protocol.Message(protocol.MsgAdoption, wire.Append(nil, home)...))
+	}
+}
+
 func (n *nodeLink) update(k byte, known map[int32]bool, pid int32, is bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -132,6 +163,12 @@ func (n *nodeLink) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, d
 	}
 	for pid := range n.arriving {
 		n.put(protocol.PIDMessage(protocol.MsgArriving, pid, true))
+	}
+	for pid, host := range n.held {
+		n.put(heldMessage(pid, host))
+	}
+	for home := range n.homes {
+		n.put(protocol.Message(protocol.MsgAdoption, wire.Append(nil, home)...))
 	}
 	n.mu.Unlock()
 	over := make(chan struct{})

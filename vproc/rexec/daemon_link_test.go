@@ -8,7 +8,7 @@ import (
 // The writer of a replaced connection can receive the signal that was meant for its successor.
 func TestReplacedWriterLeavesQueue(t *testing.T) {
 	replaced, current := net.Pipe()
-	n := newNodeLink()
+	n := newNodeLink(1)
 	defer n.close()
 	n.conn = current
 	n.send([]byte("state"))

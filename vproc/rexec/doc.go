@@ -75,6 +75,8 @@
 //	pinTable            lock_pins.go            the locked files of callers
 //	forwarderSet        forwarder.go            output forwarders, for descendants that outlast a command
 //	intermediateTable   intermediate*.go        surrogates on nodes other than the home node
+//	adoptedTable        adopted.go              processes of other home nodes that have no caller
+//	holderTable         holders.go              the IDs that adopted processes use on other nodes
 //	childMirrors        children.go             local representatives of remote children
 //	surrogateCalls      surrogate_calls.go      system calls in surrogates, for iod and package standin
 //	programStore        surrogate_programs.go   the files that surrogates execute

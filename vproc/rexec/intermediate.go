@@ -31,6 +31,9 @@ type intermediate struct {
 	command *command      // the old command, whose link carries child events; may be nil
 	done    chan struct{} // closed when the surrogate has exited or become the process again
 
+	holder   bool     // see holders.go; constant once it is in the table
+	migrated [][]byte // for a holder, see signalForwarder.known
+
 	unsettled atomic.Bool // the previous rexecd has borrowed it, and it is not held yet
 
 	mu sync.Mutex                        // acquired before the locks of Places and of the command
@@ -115,6 +118,12 @@ func (it *intermediateTable) lookup(pid int32) *intermediate {
 // command, if child events must reach its caller. done is called before the command sees the exit.
 func (it *intermediateTable) convert(p *inject.Process, was *command, token [protocol.TokenSize]byte,
 	done func(*intermediate)) error {
+	return it.convertTo(p, &intermediate{command: was}, token, done)
+}
+
+// convertTo is like convert, with the settings in fresh.
+func (it *intermediateTable) convertTo(p *inject.Process, fresh *intermediate, token [protocol.TokenSize]byte,
+	done func(*intermediate)) error {
 	program, err := it.programs.installSurrogate(p.PID)
 	if err == nil {
 		err = p.Exec(program, []string{surrogate.Name}, []string{protocol.TokenVariable(token)})
@@ -125,8 +134,9 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 	pid := int32(p.PID)
 	signals := it.newSignalForwarder(pid)
 	_ = p.Detach() // fails only if the process was killed
+	fresh.pid, fresh.done = pid, make(chan struct{})
 	it.mu.Lock()
-	r := cmp.Or(it.byPID[pid], &intermediate{pid: pid, command: was, done: make(chan struct{})})
+	r := cmp.Or(it.byPID[pid], fresh)
 	it.byPID[pid] = r
 	command := it.procs.running.Remove(pid)
 	it.mu.Unlock()
@@ -153,7 +163,9 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 		it.noteKillable(signals, pidfd)
 		_, _ = it.procs.records.Put(r.pid, pidfd, record), unix.Close(pidfd)
 	}
-	it.borrowed().Drop(r.pid)
+	if it.borrowed().Drop(r.pid); r.holder {
+		signals.all, signals.known = true, r.migrated
+	}
 	p, err := surrogate.Hold(int(r.pid), surrogate.Hooks{Ended: func(killed bool) {
 		if killed {
 			signals.kill()
@@ -196,11 +208,18 @@ func (it *intermediateTable) collect(r *intermediate, p *surrogate.Process) bool
 	it.procs.retell(r.pid, tell)
 	it.procs.reap(p, tell)
 	if own, _ := proc.RelativesOf(r.pid); !it.closing() && !poll.Closed(p.Done()) &&
-		(len(proc.Children(r.pid)) > 0 || it.parentWaits(own.Parent)) {
+		it.stillNeeded(r, own.Parent) {
 		return true
 	}
 	it.end(r, unix.WaitStatus(unix.SIGKILL))
 	return false
+}
+
+func (it *intermediateTable) stillNeeded(r *intermediate, parent int32) bool {
+	if r.holder {
+		return !it.shuttingDown() // which waits for all processes
+	}
+	return len(proc.Children(r.pid)) > 0 || it.parentWaits(parent)
 }
 
 // collectAll ends all unneeded intermediate surrogates now, to free their PIDs.
@@ -251,7 +270,7 @@ func (it *intermediateTable) with(pid int32, f func(*intermediate)) {
 func (it *intermediateTable) exitedAtHome(pid int32) {
 	it.c.Places.Gone(pid)
 	it.with(pid, func(r *intermediate) {
-		if own, _ := proc.RelativesOf(pid); !it.parentWaits(own.Parent) {
+		if own, _ := proc.RelativesOf(pid); !r.holder && !it.parentWaits(own.Parent) {
 			it.end(r, unix.WaitStatus(unix.SIGKILL))
 		}
 	})

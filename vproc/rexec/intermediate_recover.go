@@ -63,11 +63,7 @@ func (it *intermediateTable) findInherited(commands []*command, restoring func(i
 		found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
 		found[pid].unsettled.Store(true)
 	}
-	add := func(pid int32) {
-		if found[pid] == nil && surrogate.Is(int(pid)) {
-			found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
-		}
-	}
+	add := func(pid int32) { it.addInherited(found, pid) }
 	for _, c := range commands {
 		h := c.journal.State().Handover
 		if !h.Intermediate || !c.p.alive() {
@@ -89,6 +85,17 @@ func (it *intermediateTable) findInherited(commands []*command, restoring func(i
 		it.byPID[pid] = r
 	}
 	return found
+}
+
+// addInherited adds a process to found and to the table if it is a surrogate, and returns its entry or nil.
+func (it *intermediateTable) addInherited(found map[int32]*intermediate, pid int32) *intermediate {
+	if found[pid] == nil && surrogate.Is(int(pid)) {
+		found[pid] = &intermediate{pid: pid, done: make(chan struct{})}
+		it.mu.Lock()
+		defer it.mu.Unlock()
+		it.byPID[pid] = found[pid]
+	}
+	return found[pid]
 }
 
 // killUnreported kills the children whose events an intermediate surrogate can no longer report. Their parent will see

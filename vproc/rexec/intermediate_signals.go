@@ -39,11 +39,16 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 	if !cm.c.Places.Yield(parent, child.PID) {
 		return nil
 	}
+	return cm.intermediates.convertPlaceholder(child, &intermediate{})
+}
+
+// convertPlaceholder turns a placeholder that Places has yielded into an intermediate surrogate, or kills it.
+func (it *intermediateTable) convertPlaceholder(child image.Signalled, fresh *intermediate) error {
 	err := sys.OnThread(func() error {
-		if err := cm.intermediates.borrow(child.PID, userIDs{child.User, child.Saved, child.Saved}); err != nil {
+		if err := it.borrow(child.PID, userIDs{child.User, child.Saved, child.Saved}); err != nil {
 			return err
 		}
-		p, err := image.Seize(cm.ctx, int(child.PID), nil)
+		p, err := image.Seize(it.ctx, int(child.PID), nil)
 		if err != nil {
 			return err
 		}
@@ -51,7 +56,7 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 		shedPlaceholder(&b, true)
 		b.Call("setresuid", unix.SYS_SETRESUID, child.User, child.Saved, child.Saved)
 		if err = errors.Join(p.Park(false), p.Main().Run(&b)); err == nil {
-			err = cm.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {})
+			err = it.convertTo(p, fresh, [protocol.TokenSize]byte{}, func(*intermediate) {})
 		}
 		if err != nil {
 			p.Kill()
@@ -59,8 +64,8 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 		return err
 	})
 	if err != nil {
-		_ = unix.Kill(int(child.PID), unix.SIGKILL) // the PID is still valid: the frozen parent has not reaped it
-		cm.nodeLink.setPlaceholder(child.PID, false)
+		_ = unix.Kill(int(child.PID), unix.SIGKILL) // the PID is still valid: nothing has reaped it
+		it.nodeLink.setPlaceholder(child.PID, false)
 	}
 	return err
 }
@@ -72,6 +77,7 @@ type signalForwarder struct {
 	pid, parent int32
 	user        sys.Credentials
 	known       [][]byte // siginfo_t of the pending signals that migrated with the process
+	all         bool     // the surrogate is a holder
 }
 
 // newSignalForwarder returns the forwarder for a process. If the calling thread traces it, the signals that are
@@ -86,8 +92,8 @@ func (it *intermediateTable) newSignalForwarder(pid int32) *signalForwarder {
 	return s
 }
 
-// forwardNext waits up to collectInterval for a signal, and reports whether one arrived. It forwards only signals sent
-// through a pidfd; group and terminal signals reach the process directly.
+// forwardNext waits up to collectInterval for a signal, and reports whether one arrived. Except for a holder, it
+// forwards only signals sent through a pidfd; group and terminal signals reach the process directly.
 func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	const siUser, siQueue = 0, -1
 	ctx, cancel := context.WithTimeout(s.env.ctx, collectInterval)
@@ -98,7 +104,8 @@ func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	}
 	if i := slices.IndexFunc(s.known, func(k []byte) bool { return bytes.Equal(k, raw) }); i >= 0 {
 		s.known = slices.Delete(s.known, i, i+1)
-	} else if info := sys.DecodeSiginfo(raw); info.Code == siUser && info.PID == s.parent || info.Code == siQueue {
+	} else if info := sys.DecodeSiginfo(raw); info.Code == siQueue ||
+		info.Code == siUser && (s.all || info.PID == s.parent) || info.Code == siTKill && s.all {
 		s.forward(p, info.Signal)
 	}
 	return true

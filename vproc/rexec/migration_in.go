@@ -46,7 +46,9 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	runner, pid := in.runner, in.identity.PID
 	runner.nodeLink.setArriving(pid, true)
 	defer runner.nodeLink.setArriving(pid, false)
-	in.family = familyOf(dump)
+	if in.family = familyOf(dump); in.req.Adopted {
+		in.family = standin.Family{Job: true}
+	}
 	if f := in.reserveInherited(); f != nil {
 		return f
 	}
@@ -56,7 +58,8 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	defer in.io.CloseChild()
 	in.io.CloseControl()
 	defer runner.intermediates.expect(pid)()
-	if in.borrowed = runner.intermediates.lookup(pid) != nil || runner.c.Places.Stands(pid); in.borrowed {
+	in.borrowed = !in.req.Adopted && (runner.intermediates.lookup(pid) != nil || runner.c.Places.Stands(pid))
+	if in.borrowed {
 		users := dump.Credentials.Users
 		err := runner.intermediates.borrow(pid, userIDs{uint32(users[0]), uint32(users[1]), uint32(users[2])})
 		if in.borrowed = err == nil; err != nil && !errors.Is(err, unix.ESRCH) {
@@ -96,12 +99,19 @@ func (in *incoming) forgetIntermediate() {
 }
 
 func (in *incoming) Publish() {
+	if in.req.Adopted {
+		in.publishMember()
+		return
+	}
 	in.forgetIntermediate()
 	in.runner.nodeLink.setPlaced(in.identity.PID, true)
 	in.runner.nodeLink.setPlaceholder(in.identity.PID, false)
 }
 
 func (in *incoming) ForwardChildSignals(dump *image.Process) error {
+	if in.req.Adopted { // its children follow
+		return nil
+	}
 	for _, child := range dump.Signalled() {
 		if err := in.runner.mirrors.convert(in.p.pid, child); err != nil {
 			return fmt.Errorf("create a surrogate for child %d: %w", child.PID, err)
@@ -126,7 +136,7 @@ func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	in.journal.Drop()
 	needed := in.intermediate != nil ||
 		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
-	if needed && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
+	if needed && !in.req.Adopted && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
 		_ = in.p.pidfd.Close()
 		in.p, in.intermediate = nil, nil
 		return
@@ -214,7 +224,9 @@ func (in *incoming) openIdle() (*os.File, error) {
 func (in *incoming) attach(pid int32, pidfd *os.File) {
 	in.p = newProcess(pid, pidfd)
 	in.p.guest, in.p.group, in.p.session = true, in.identity.Group, in.runner.sessions.digest(in.command)
-	in.runner.procs.attach(in.p)
+	if in.runner.procs.attach(in.p); in.req.Adopted {
+		in.runner.adopted.add(in.p, true)
+	}
 }
 
 func (in *incoming) Signal(data []byte) {
@@ -244,6 +256,13 @@ func (in *incoming) Discard() {
 }
 
 func (in *incoming) Serve(awaitSignals func()) {
+	if in.req.Adopted {
+		in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Publish
+		in.journal.Drop()
+		awaitSignals()
+		in.finishMember()
+		return
+	}
 	if in.from != 0 {
 		in.runner.nodeLink.setPlaceholder(in.identity.PID, false) // if it ended before Publish
 		in.forgetIntermediate()
@@ -273,8 +292,8 @@ func (c *command) decide(left bool) {
 	}
 }
 
-// orphaned reports whether the command is a migrated process whose home node has left or is shutting down. If so, the
-// process runs on, as if it had lost its parent and terminal.
+// orphaned reports whether the command is a migrated process whose home node has left or is shutting down. If so, this
+// node adopts it. It runs on, as if it had lost its parent and terminal.
 func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
@@ -283,7 +302,8 @@ func (c *command) orphaned() bool {
 	if c.homeShutdown { // the caller may still reconnect, which must not end the process; see endAbandoned
 		session = ""
 	}
-	c.runner.procs.recordOrphan(c.p, session)
+	c.runner.adopted.adopt(c.p, session)
+	c.runner.adopted.leaveGuests(c.p.pid)
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}

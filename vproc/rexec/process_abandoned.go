@@ -18,10 +18,13 @@ func sessionDigest(token [protocol.TokenSize]byte) string {
 	return fmt.Sprintf("%x", sha256.Sum256(token[:]))
 }
 
+// recordsDir is the name of processTable.records in the run directory.
+const recordsDir = "rexec"
+
 // The record of a command is its sessionDigest. The records of other processes start with one of these.
 const (
 	intermediateRecord = "intermediate-" // followed by the sessionDigest of intermediate.command, if any
-	orphanRecord       = "orphan-"       // followed by the sessionDigest, if any; see command.orphaned
+	orphanRecord       = "orphan-"       // followed by the sessionDigest, if any; see adoptedTable.adopt
 )
 
 // recordOrphan makes the next rexecd keep a process that has lost its home node.
@@ -45,13 +48,11 @@ func (pt *processTable) recorded(prefix string) (found []*process) {
 	return found
 }
 
-// restoreOrphan adds a result of recorded(orphanRecord) to the table, and closes its pidfd as command.serve does.
+// restoreOrphan adds a result of recorded(orphanRecord) to the table.
 func (pt *processTable) restoreOrphan(p *process) {
 	own, _ := proc.RelativesOf(p.pid)
-	p.guest, p.group, pt.inherited[p.session] = true, own.Group, p.pid
-	pt.nodeLink.setPlaced(p.pid, p.group != 0)
+	p.group, pt.inherited[p.session] = own.Group, p.pid
 	pt.add(p)
-	_ = p.pidfd.Close()
 }
 
 // hangUpInherited hangs up the previous rexecd's commands that were not resumed. Their records stay for endAbandoned.

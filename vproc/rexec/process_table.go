@@ -3,6 +3,8 @@ package rexec
 import (
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -16,10 +18,10 @@ type processTable struct {
 	*daemonEnv
 	nodeLink *nodeLink
 
-	parentWaits  func(parent int32) bool // see intermediateTable.parentWaits
-	placedExited func()                  // called when a process with its caller's PID has exited
-	records      proc.Notes              // the processes that a restarted rexecd must resume or hang up
-	reaping      proc.Notes              // see reap
+	parentWaits  func(parent int32) bool         // see intermediateTable.parentWaits
+	placedExited func(*process, unix.WaitStatus) // called when a process with its caller's PID has exited
+	records      proc.Notes                      // the processes that a restarted rexecd must resume or hang up
+	reaping      proc.Notes                      // see reap
 	hangups      *hangups
 	running      lifecycle.Processes[*process]
 	added        chan struct{} // wakes sweep; capacity 1
@@ -53,7 +55,7 @@ func (pt *processTable) add(p *process) {
 		pt.ended(p, exit)
 	}
 	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && pt.parentWaits(own.Parent) {
-		pt.adopt(p)
+		pt.watchExit(p)
 	}
 	if fenced && p.guest { // the node was fenced after enter
 		pt.killGuests()
@@ -70,10 +72,30 @@ func (pt *processTable) forgetExits(pid int32) {
 }
 
 // has reports whether p is in the table.
-func (pt *processTable) has(p *process) bool {
+func (pt *processTable) has(p *process) bool { return pt.lookup(p.pid) == p }
+
+func (pt *processTable) lookup(pid int32) *process {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
-	return pt.running.Lookup(p.pid) == p
+	return pt.running.Lookup(pid)
+}
+
+// release exempts p from killGuests.
+func (pt *processTable) release(p *process) {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	p.guest = false
+}
+
+// forget stops tracking a process that has become an ordinary process of this node.
+func (pt *processTable) forget(p *process) {
+	pt.mu.Lock()
+	if pt.running.Lookup(p.pid) == p {
+		pt.running.Remove(p.pid)
+	}
+	pt.mu.Unlock()
+	pt.nodeLink.setPlaced(p.pid, false)
+	pt.records.Drop(p.pid)
 }
 
 // ended handles the exit of a process that has been removed from the table.
@@ -82,7 +104,7 @@ func (pt *processTable) ended(p *process, e proc.Exit) {
 	if p.group != 0 {
 		pt.c.Places.Release(p.pid)
 		pt.nodeLink.setPlaced(p.pid, false)
-		pt.placedExited()
+		pt.placedExited(p, e.Status)
 	}
 	p.post(e.Status)
 	pt.records.Drop(p.pid)
@@ -102,8 +124,8 @@ func (pt *processTable) report(e proc.Exit) {
 	}
 }
 
-// adopt watches a command whose real parent is here, so that no placeholder reports its exit.
-func (pt *processTable) adopt(p *process) {
+// watchExit watches a command whose real parent is here, so that no placeholder reports its exit.
+func (pt *processTable) watchExit(p *process) {
 	const reportTime = 200 * time.Millisecond
 	pt.tasks.Go(func() {
 		if !poll.WaitExit(p.pid, pt.ctx.Done()) {
@@ -125,13 +147,13 @@ func (pt *processTable) adopt(p *process) {
 	})
 }
 
-// adoptChildren adopts the children that arrived before their parent.
+// adoptChildren watches the children that arrived before their parent.
 func (pt *processTable) adoptChildren(children []*image.Child) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	for _, c := range children {
 		if p := pt.running.Lookup(c.Pid); p != nil {
-			pt.adopt(p)
+			pt.watchExit(p)
 		}
 	}
 }

@@ -51,6 +51,8 @@ type Config struct {
 	Lease time.Duration
 	// Places records where commands run. It may be nil.
 	Places *place.Table
+	// AdoptionChanged, if set, is adoption.Service.Changed.
+	AdoptionChanged func(home id.Node)
 	// RestartSpawn is called when the spawn daemon hangs (keeper.Client.RestartSpawn); may be nil.
 	RestartSpawn func() error
 	// View opens the mount namespace of the process space. Migration requires it.
@@ -97,9 +99,9 @@ func NewServer(c Config) (*Server, error) {
 	}
 	s.daemon = newControl(s, expired)
 	s.Coordinator = migrate.NewCoordinator(s.ctx, migrate.CoordinatorConfig{
-		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
+		Node: c.Node, RunDir: c.RunDir, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
 		View: c.View, KeepsContext: c.KeepsContext, OutageWithin: s.OutageWithin, HasLeft: s.hasLeft,
-		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed,
+		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed, Adopted: s.Adopted,
 		Direct: func() bool { accepts, _ := s.AcceptsDirect(); return accepts },
 	})
 	return s, nil

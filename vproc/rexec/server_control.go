@@ -230,10 +230,17 @@ func (c *control) handleMessage(k byte, data []byte) {
 		c.startQuery(func() { c.queryCaller(a) })
 	case k == protocol.MsgCommitQuery && wire.Decode(data, &d):
 		c.startQuery(func() {
-			if migrate.WasAborted(c.s.ctx, c.s.c.Peers, d) {
+			switch migrate.AskSource(c.s.ctx, c.s.c.Peers, d) {
+			case protocol.CallerGone:
 				c.notify(protocol.Message(protocol.MsgCallerGone, d.Session.Token[:]...))
+			case migrate.Committed:
+				c.notify(protocol.Message(protocol.MsgCommitted, d.Session.Token[:]...))
 			}
 		})
+	case k == protocol.MsgHeld && len(data) == 6:
+		places.SetHeld(id.PID(binary.BigEndian.Uint32(data)), id.Node(binary.BigEndian.Uint16(data[4:])))
+	case k == protocol.MsgAdoption && len(data) == 2 && c.s.c.AdoptionChanged != nil:
+		c.s.c.AdoptionChanged(id.Node(binary.BigEndian.Uint16(data)))
 	case k == protocol.MsgOpenTunnel && len(data) == 2:
 		owner := id.Node(binary.BigEndian.Uint16(data))
 		c.wg.Go(func() { c.tunnel(owner) })

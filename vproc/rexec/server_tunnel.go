@@ -2,7 +2,10 @@ package rexec
 
 import (
 	"context"
+	"encoding/binary"
+	"io"
 	"net"
+	"time"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
@@ -63,9 +66,15 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%w; see `ssi status`", err))
 		return
 	}
+	var home [2]byte // the start of the stream
 	if s.c.Drained != nil && s.c.Drained() != "" {
-		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%s", s.c.Drained()))
-		return
+		// A drain gathers the node's own processes before it migrates their jobs.
+		_, err := io.ReadFull(protocol.TimeoutConn{Conn: conn}, home[:])
+		if err != nil || id.Node(binary.BigEndian.Uint16(home[:])) != s.c.Node {
+			protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%s", s.c.Drained()))
+			return
+		}
+		_ = conn.SetReadDeadline(time.Time{})
 	}
 	daemon, err := s.daemon.dial(protocol.ConnMigration, from)
 	if err != nil {
@@ -73,6 +82,9 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 		return
 	}
 	defer func() { _ = daemon.Close() }()
+	if home != [2]byte{} {
+		_, _ = daemon.Write(home[:]) // Splice notices any error
+	}
 	protocol.Splice(daemon, conn)
 }
 

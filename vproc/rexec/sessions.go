@@ -229,7 +229,7 @@ func (st *sessionTable) probeOnce() bool {
 		if c.req.Session.Caller == 0 {
 			after = unknownCallerTimeout
 		}
-		if since, lost := c.conn.(resumableLink).Lost(); lost && time.Since(since) > after {
+		if since, lost := c.conn.(resumableLink).Lost(); lost && time.Since(since) > after && !c.req.Adopted {
 			st.nodeLink.send(c.queryMessage())
 		}
 	}
@@ -253,6 +253,15 @@ func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
 	c.decide(false)
 	if _, lost := c.conn.(resumableLink).Lost(); lost {
 		c.conn.(resumableLink).Fail(io.EOF)
+	}
+}
+
+// committed lets an arriving member of a job run.
+func (st *sessionTable) committed(token [protocol.TokenSize]byte) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if c := st.byToken.Lookup(token); c != nil {
+		c.decide(true)
 	}
 }
 

@@ -68,7 +68,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	home := os.Getenv(keeper.CgroupEnv)
 	if home != "" {
 		// Only a cgroup without processes can have controllers for those below it, as guests with limits need.
-		home = filepath.Join(home, "local")
+		home = filepath.Join(home, keeper.LocalCgroup)
 		_ = os.Mkdir(home, 0o755) // or it is there
 		if err := os.WriteFile(filepath.Join(home, "cgroup.procs"), []byte("0"), 0); err != nil {
 			log.Error("the spawn daemon cannot enter its cgroup", "op", "spawn", "err", err)

@@ -48,7 +48,9 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 	// the program. It therefore waits until the signal has been sent, and discards it.
 	sh.add(sys.AwaitRelease())
 	sh.order(0, unix.SYS_RT_SIGTIMEDWAIT, sh.put(uint64Bytes(1<<(unix.SIGUSR1-1))), 0, sh.put(make([]byte, 16)), 8)
-	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
+	if !family.Job { // on its home node, a member may already have received signals
+		sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
+	}
 	exec := sh.order(0, unix.SYS_EXECVEAT, programFD, sh.text(""), sh.texts(s.Argv), sh.texts(s.Env),
 		unix.AT_EMPTY_PATH)
 	// The status pipe has no reader if the daemon has crashed.

@@ -19,6 +19,8 @@ type Family struct {
 	Ancestors []proc.Place
 	// Children get mirrors, unless they are here: stand-ins that end, stop and go on when Mirror says so.
 	Children []proc.Place
+	// Job means that CreateJob has created the process's placeholder, and those of its relatives.
+	Job bool
 	// Program is the file that the process executes, in the root directory. It must be in memory, because the Maker
 	// waits for the execution. It stays open as trampoline.FD if Spec.Path names that descriptor.
 	Program *os.File
@@ -31,6 +33,12 @@ type Family struct {
 
 // settleAll is settle with a family.
 func (m *Maker) settleAll(ctx context.Context, s *proc.Spec, f Family, terminal *os.File) (*standin, error) {
+	if f.Job {
+		if p := m.living(s.Place.PID); p != nil && p.member {
+			return p, nil
+		}
+		return nil, unplaceable("the placeholder for process %d has exited", s.Place.PID)
+	}
 	m.endOrphans(s.Place)
 	for _, place := range f.Ancestors {
 		if m.isGraft(place) { // it is here, or its surrogate
@@ -75,7 +83,7 @@ func (m *Maker) ensureMirror(c proc.Place, parent *standin) (err error) {
 func (m *Maker) endOrphans(p proc.Place) {
 	var ended []int32
 	for pid, s := range m.all {
-		if s.mirror && (s.session == p.Session || s.parent == p.PID || pid == p.PID) && !isChild(pid, s.parent) {
+		if s.mirror && !s.member && (s.session == p.Session || s.parent == p.PID || pid == p.PID) && !isChild(pid, s.parent) {
 			m.end(s)
 			ended = append(ended, pid)
 		}

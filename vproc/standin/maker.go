@@ -61,6 +61,8 @@ type Config struct {
 	Changed func(pid int32, is bool)
 	// Reclaim, if set, undoes Family.Undo for a placeholder of the previous daemon that is about to be killed.
 	Reclaim func(ctx context.Context, pid int) error
+	// LeaveGuests, if set, moves a process out of the cgroup that is killed when this node is declared dead.
+	LeaveGuests func(pid int) error
 	// LocalView is the name of the environment variable with which a process gets a
 	// view that stand-ins do not have; see vproc/spawn.
 	LocalView string
@@ -76,6 +78,8 @@ type standin struct {
 	tty                         int  // which terminal of its session it has; 0: none
 	mirror                      bool // see Family
 	successor                   bool // of the leader of its session: see succeed
+	member                      bool // see CreateJob
+	reserved                    bool // see Reserve
 }
 
 // Maker makes processes that have a place, and the stand-ins that they need.
@@ -184,8 +188,9 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 		m.look()
 		return 0, nil, err
 	}
-	m.drop(p)
-	m.place(p.pid, s.Place.Parent)
+	if m.drop(p); !p.member { // otherwise its parent is no placeholder
+		m.place(p.pid, s.Place.Parent)
+	}
 	return p.pid, pidfd, nil
 }
 
@@ -244,7 +249,7 @@ func (m *Maker) Gone(pid int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.all[pid]
-	if s == nil || pid == m.root || s.mirror {
+	if s == nil || pid == m.root || s.mirror || s.member || s.reserved {
 		return
 	}
 	if s.session == pid && s.parent == 1 {

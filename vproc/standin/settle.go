@@ -123,24 +123,10 @@ func (m *Maker) ensureLeader(session int32) (*standin, error) {
 // succeed has the leader of a session, which is about to end, leave a stand-in of any number there: only a member can
 // make more processes in a session. If that fails, they have no place.
 func (m *Maker) succeed(leader *standin) {
-	sh := m.sheet()
-	clone := sys.CloneArgs(unix.CLONE_PARENT, 0, 0, 0)
-	made := sh.order(sys.Forks|sys.Needed, unix.SYS_CLONE3, sh.put(clone), uint64(len(clone)))
-	if m.carryOut(leader, sh) != nil {
-		return
+	if s, err := m.forkHelper(leader, unix.CLONE_PARENT, 0); err == nil {
+		s.successor, s.tty = true, 0
+		m.look()
 	}
-	if e, err := m.awaitResult(leader, made); e != 0 || err != nil {
-		return
-	}
-	pid, _, _ := m.arena.Result(made)
-	pidfd, err := unix.PidfdOpen(int(pid), 0)
-	if err != nil {
-		_ = unix.Kill(int(pid), unix.SIGKILL)
-		return
-	}
-	m.take(&standin{pid: int32(pid), parent: 1, group: leader.group, session: leader.session, pidfd: pidfd,
-		successor: true})
-	m.look()
 }
 
 // parentOf finds or makes the stand-in for the parent of a process of a session; it

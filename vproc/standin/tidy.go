@@ -72,7 +72,7 @@ func (m *Maker) endUnneeded() {
 		needed[r.Parent], needed[r.Group], needed[r.Session] = true, true, true
 	}
 	for pid, s := range m.all {
-		needed[pid] = needed[pid] || s.successor && needed[s.session]
+		needed[pid] = needed[pid] || s.member || s.reserved || s.successor && needed[s.session]
 		for s := m.all[s.parent]; needed[pid] && s != nil && !needed[s.pid]; s = m.all[s.parent] {
 			needed[s.pid] = true
 		}

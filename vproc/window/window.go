@@ -44,6 +44,8 @@ const (
 	reserved = 300
 	margin   = 16384
 	spread   = 8192 // a boot begins at any of so many first PIDs
+	// Until Open, PIDs come from the part of the margin between bootFirst and bootEnd before the end of the window.
+	bootFirst, bootSpread, bootEnd = 14336, 2048, 8192
 	// rate is how many PIDs a second one processor is reckoned to use up: 67,000
 	// clones a second were measured on two.
 	rate    = 35_000
@@ -59,6 +61,7 @@ type Watcher struct {
 	limit      *os.File // pid_max
 	changes    *os.File // inotify(7) of pid_max
 	first, end int64
+	booting    atomic.Bool // see Open
 	strays     atomic.Uint64
 	stop       *os.File // the goroutine ends when its other end is closed
 	stopping   *os.File // that other end
@@ -132,12 +135,24 @@ func (w *Watcher) begin() error {
 	}
 	if to, rewind, stray := next(last, w.first, w.end); rewind {
 		if stray { // a new boot: who still has a PID of the one before should not find another process under it
-			to += rand.Int64N(spread)
+			to = w.end - bootFirst + rand.Int64N(bootSpread)
+			w.booting.Store(true)
 		}
 		_, err = w.file.WriteAt(strconv.AppendInt(nil, to, 10), 0)
 		return err
 	}
 	return nil
+}
+
+// Open makes the whole window available. After a boot, processes get PIDs that are otherwise rare until then, because
+// those of the previous boot may still be in use on other nodes.
+func (w *Watcher) Open() {
+	if !w.booting.Swap(false) {
+		return
+	}
+	if _, err := w.file.WriteAt(strconv.AppendInt(nil, w.first+reserved+rand.Int64N(spread), 10), 0); err != nil {
+		w.log.Warn("cannot set the next PID", "op", "window", "err", err)
+	}
 }
 
 // Stop ends the watcher and waits for it.
@@ -197,6 +212,10 @@ func (w *Watcher) look() (int64, error) {
 			return w.end, err
 		}
 		to, rewind, stray := next(last, w.first, w.end)
+		if w.booting.Load() && !stray && last < w.end-bootEnd {
+			return last, limit
+		}
+		w.booting.Store(false)
 		if stray && count {
 			w.log.Warn("PIDs were allocated outside this node's range", "op", "window", "last", last,
 				"window", w.first, "times", w.strays.Add(1))

@@ -153,7 +153,7 @@ func (l *Leases) end(ctx context.Context, s cfsd.Session) error {
 func (l *Leases) Ready(ctx context.Context) bool {
 	var info api.PartInfo
 	for _, m := range l.daemon.Plan().Mounts {
-		if m.Node == l.cluster.Self() || l.cluster.Members().Load().Get(m.Node).State != member.Up {
+		if m.Node == l.cluster.Self() || !l.cluster.Members().Load().Get(m.Node).State.Running() {
 			continue
 		}
 		if l.cluster.Ping(ctx, m.Node) != nil && !l.willExpel(ctx, m.Node) {

@@ -20,6 +20,8 @@ const (
 	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
 	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
 	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
+	ConnAdoption    = 'A' // unused; an adoption.Request and its reply, as JSON
+	ConnServed      = 'V' // unused; the reply is migrate.Engine.Served as JSON
 	ConnDirect      = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
 
 	ConnSocketCall = usock.ForErrand // unused; a socket call from iod
@@ -43,6 +45,9 @@ const (
 	MsgOpenPages               // to node: open a page stream to a node (2 bytes)
 	MsgRenew                   // to rexecd: the end of the node's lease, or 0 (sys.Boottime, 8 bytes)
 	MsgArriving                // to node: a PID (4 bytes), and whether it is migrating to this node (1 byte)
+	MsgCommitted               // to rexecd: the migration with this session token was committed
+	MsgHeld                    // to node: the PID (4 bytes) of an adopted process, and its host or 0 (2 bytes)
+	MsgAdoption                // to node: a home node (2 bytes) must ask for its adopted processes
 )
 
 // Message encodes a control message.

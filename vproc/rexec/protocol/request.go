@@ -38,6 +38,8 @@ type Request struct {
 	// Exact forbids reading ahead in a stdin pipe, so that a migrated process can return home without losing input. It
 	// is sent in the header of the migration stream.
 	Exact bool
+	// Adopted means that the process is a member of a job and has no caller. It is sent like Exact.
+	Adopted bool `json:",omitempty"`
 	// Locks is the payload of KindLocks at the start, or empty if the caller has no lock of any kind.
 	Locks string
 }

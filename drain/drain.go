@@ -1,0 +1,294 @@
+// Package drain moves all jobs off a node, and back. It uses only the methods of the local socket, so it can run in a
+// command or in a daemon on any node.
+//
+// A drain makes passes over a survey of the node. It sends guests home, gathers the members of local jobs that run
+// elsewhere, and has other nodes adopt whole jobs (package adoption). Whatever the last survey still lists would be
+// lost.
+//
+// The package has no goroutines or locks. It must never report success unless a survey has found nothing to lose.
+package drain
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+const (
+	// maxAttempts is how often the migration of one job is attempted, or its members are gathered.
+	maxAttempts = 3
+	// maxTargets is the number of nodes that are tried in each attempt.
+	maxTargets = 4
+	// maxPasses limits a drain during which local users keep starting jobs.
+	maxPasses = 12
+	// settleTime is how long exited processes and closed relays may stay in a survey.
+	settleTime = 2 * time.Second
+)
+
+// Drainer drains and refills nodes.
+type Drainer struct {
+	// Call makes a request to the local node daemon.
+	Call func(ctx context.Context, method string, params, reply any) error
+	// Moved is called after each migration.
+	Moved func(Move)
+
+	Caller id.PID // see api.SurveyParams
+	DryRun bool
+	// Force migrates the jobs that cannot be adopted as ordinary processes. They survive the node, but lose whatever
+	// they still use there.
+	Force bool
+}
+
+// Move is a migration of some or all processes of a job.
+type Move struct {
+	Job        api.Job         `json:"job"`
+	Migrations []api.Migration `json:"migrations"`
+}
+
+// Remnant is a job that has not moved.
+type Remnant struct {
+	Job    api.Job `json:"job"`
+	Reason string  `json:"reason"`
+}
+
+// Result is what a drain has left on its node.
+type Result struct {
+	Jobs    []Remnant `json:"jobs,omitempty"`
+	Objects []string  `json:"objects,omitempty"`
+	Logins  []api.Job `json:"logins,omitempty"` // idle shells, whose end loses no work
+}
+
+// Empty reports whether no work would be lost with the node.
+func (r *Result) Empty() bool { return len(r.Jobs)+len(r.Objects) == 0 }
+
+// pass is the state of one drain.
+type pass struct {
+	*Drainer
+	node     id.Node
+	attempts map[id.PID]int   // by api.Job.PID
+	failures map[id.PID]error // likewise
+	network  id.Node          // has the jobs with sockets, which may expect each other at 127.0.0.1
+}
+
+// Drain migrates the jobs of a node. The node must already refuse new work, unless this is a dry run.
+func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
+	p := &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{}}
+	for range maxPasses {
+		survey, err := p.survey(ctx, node)
+		if err != nil {
+			return nil, err
+		}
+		tried := false
+		for _, job := range survey.Jobs {
+			tried = p.try(ctx, job) || tried
+		}
+		if d.DryRun {
+			survey.Jobs = slices.DeleteFunc(survey.Jobs, func(j api.Job) bool {
+				return p.failures[j.PID] == nil && j.Kind != api.JobIdleLogin
+			})
+			return p.result(survey), context.Cause(ctx)
+		} else if !tried {
+			break
+		}
+	}
+	result, err := p.settle(ctx)
+	if err == nil && d.Force {
+		for _, r := range result.Jobs {
+			if r.Job.Kind != api.JobLogin && len(r.Job.PIDs) > 0 {
+				_ = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) // the result has the first reason
+			}
+		}
+	}
+	return result, err
+}
+
+func (d *Drainer) survey(ctx context.Context, node id.Node) (s api.Survey, err error) {
+	err = d.Call(ctx, api.MethodSurvey, api.SurveyParams{Node: node, Caller: d.Caller}, &s)
+	return s, err
+}
+
+// settle returns the result once it is empty, or after settleTime.
+func (p *pass) settle(ctx context.Context) (r *Result, err error) {
+	patience, cancel := context.WithTimeout(ctx, settleTime)
+	defer cancel()
+	for {
+		survey, err := p.survey(ctx, p.node)
+		if err != nil {
+			return nil, err
+		}
+		if r = p.result(survey); r.Empty() || retry.Pause(patience, settleTime/10) != nil {
+			return r, context.Cause(ctx)
+		}
+	}
+}
+
+func (p *pass) result(s api.Survey) *Result {
+	r := &Result{Objects: s.Objects}
+	for _, job := range s.Jobs {
+		if job.Kind == api.JobIdleLogin {
+			r.Logins = append(r.Logins, job)
+			continue
+		}
+		err := cmp.Or(p.failures[job.PID], errors.New("it started or changed during the drain"))
+		reason := err.Error()
+		if e, ours := errors.AsType[*errno.Error](err); ours && e.Op != "" {
+			reason = (&errno.Error{Node: e.Node, Text: e.Text}).Error()
+		}
+		r.Jobs = append(r.Jobs, Remnant{job, reason})
+	}
+	return r
+}
+
+// try makes the next step for a job, and reports whether another pass may make progress.
+func (p *pass) try(ctx context.Context, job api.Job) bool {
+	if p.attempts[job.PID] >= maxAttempts || ctx.Err() != nil {
+		return false
+	}
+	var err error
+	switch {
+	case job.Kind == api.JobIdleLogin:
+		return false
+	case job.Kind == api.JobLogin:
+		p.failures[job.PID] = errors.New("it uses the terminal of a login; end it, or start it with nohup")
+		return false
+	case job.Kind == api.JobMixed:
+		p.failures[job.PID] = errors.New("it has a parent or a caller on another node, and processes that began here")
+		return false
+	case len(job.Away) > 0:
+		err = p.gather(ctx, job)
+	default:
+		home := id.Node(0)
+		if job.Kind == api.JobGuests {
+			home = job.PID.Home()
+		}
+		err = p.toAny(ctx, job, job.Kind == api.JobFree, home)
+	}
+	if p.failures[job.PID] = err; err != nil || len(job.Away) == 0 {
+		p.attempts[job.PID]++
+	}
+	return true
+}
+
+// gather brings the members of a job back from the other nodes.
+func (p *pass) gather(ctx context.Context, job api.Job) error {
+	byNode := map[id.Node][]id.PID{}
+	for pid, n := range job.Away {
+		byNode[n] = append(byNode[n], pid)
+	}
+	for _, n := range slices.Sorted(maps.Keys(byNode)) {
+		if err := p.migrate(ctx, job, n, p.node, byNode[n], false); err != nil {
+			return fmt.Errorf("its processes on node %d cannot return: %w", n, err)
+		}
+	}
+	return nil
+}
+
+// toAny migrates a job to the first node that takes it, and otherwise returns the first error. first may be 0.
+func (p *pass) toAny(ctx context.Context, job api.Job, adopt bool, first id.Node) (failed error) {
+	if job.Network {
+		first = cmp.Or(first, p.network)
+	}
+	targets, err := p.targets(ctx, first)
+	if err != nil {
+		return err
+	}
+	for _, to := range targets {
+		err := p.migrate(ctx, job, p.node, to, job.PIDs, adopt)
+		if err == nil && job.Network {
+			p.network = cmp.Or(p.network, to)
+		}
+		if err == nil || errno.Is(err, errno.Unknown) { // the job may be anywhere now
+			return err
+		}
+		failed = cmp.Or(failed, err)
+	}
+	return failed
+}
+
+// targets returns the best nodes for a job in order, beginning with first if that is available.
+func (p *pass) targets(ctx context.Context, first id.Node) (nodes []id.Node, err error) {
+	var loads api.Loads
+	if err := p.Call(ctx, api.ProcessLoads, api.ListLoads{Pick: !p.DryRun}, &loads); err != nil {
+		return nil, err
+	}
+	var status api.ClusterStatus
+	if err := p.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
+		return nil, err
+	}
+	remove := func(match func(api.Load) bool) { loads.Loads = slices.DeleteFunc(loads.Loads, match) }
+	remove(func(l api.Load) bool {
+		info, _ := status.Find(l.Node)
+		return l.Node == p.node || l.Error != "" || info.State != api.Up
+	})
+	for len(nodes) < maxTargets && len(loads.Loads) > 0 {
+		best, _ := loads.Best()
+		if slices.ContainsFunc(loads.Loads, func(l api.Load) bool { return l.Node == first }) {
+			best = first
+		}
+		nodes = append(nodes, best)
+		remove(func(l api.Load) bool { return l.Node == best })
+	}
+	if len(nodes) == 0 {
+		return nil, errors.New("no other node is UP")
+	}
+	return nodes, nil
+}
+
+func (d *Drainer) migrate(ctx context.Context, job api.Job, from, to id.Node, pids []id.PID, adopt bool) error {
+	var done api.Migrated
+	err := d.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: api.MigrateProcess{
+		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: d.DryRun}}, &done)
+	if err == nil && len(done.With) > 0 {
+		d.Moved(Move{job, done.With})
+	}
+	return err
+}
+
+// Refill brings back the adopted jobs whose home is a node, which must be UP unless this is a dry run. It returns
+// those that keep running elsewhere.
+func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant, err error) {
+	var status api.ClusterStatus
+	if err := d.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
+		return nil, err
+	}
+	for _, host := range status.Nodes {
+		if host.Node == node || !host.Works() || host.Role == api.RoleWitness {
+			continue
+		}
+		p := &pass{Drainer: d, node: host.Node, failures: map[id.PID]error{}}
+		for range maxAttempts {
+			survey, err := d.survey(ctx, host.Node)
+			if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
+				return elsewhere, err
+			}
+			failed := p.returnJobs(ctx, survey.Jobs, node)
+			elsewhere = slices.DeleteFunc(elsewhere, func(r Remnant) bool { return p.failures[r.Job.PID] != nil })
+			if elsewhere = append(elsewhere, p.result(api.Survey{Jobs: failed}).Jobs...); len(failed) == 0 {
+				break
+			}
+		}
+	}
+	return elsewhere, context.Cause(ctx)
+}
+
+// returnJobs migrates the adopted jobs of a home node there, and returns those that have failed.
+func (p *pass) returnJobs(ctx context.Context, jobs []api.Job, home id.Node) (failed []api.Job) {
+	for _, job := range jobs {
+		if job.Kind != api.JobFree || job.PID.Home() != home || len(job.PIDs) == 0 {
+			continue
+		}
+		if err := p.migrate(ctx, job, p.node, home, job.PIDs, true); err != nil {
+			p.failures[job.PID], failed = err, append(failed, job)
+		}
+	}
+	return failed
+}

@@ -1,0 +1,15 @@
+package image
+
+import "strings"
+
+// A job is a Set that leaves its node for good: the target adopts it, and the source may then be switched off. Take
+// therefore refuses a member that would need a relay, a served file, a device or shared memory of the source.
+
+// InJob reports whether the process migrates as a member of a job.
+func (p *Process) InJob() bool { return len(p.Job) > 0 }
+
+// copiesShared reports whether a file in /dev/shm is copied like any other unlinked file. That applies in a job to a
+// file without a name, such as a semaphore of Python's multiprocessing module.
+func (s *Snapshot) copiesShared(link string) bool {
+	return s.InJob() && strings.HasPrefix(link, shmDir) && strings.HasSuffix(link, " (deleted)")
+}

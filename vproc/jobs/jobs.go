@@ -1,0 +1,161 @@
+// Package jobs divides the processes of a node into jobs, which must migrate together.
+//
+// Read describes a process, and Divide, which is pure, joins those that are related or share a resource. The package
+// has no goroutines or locks. Its results are outdated at once, so a migration must check them again.
+package jobs
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+)
+
+// Process is a user's process, or the surrogate of one.
+type Process struct {
+	proc.Relatives
+	PID  int32
+	Name string
+	UID  uint32
+
+	Away       id.Node // where it runs, if this is its surrogate
+	Guest      bool    // it has a surrogate on another node
+	ParentAway bool    // its parent is an intermediate surrogate
+
+	Shares    []string // names for its pipes, connections, terminals and shared memory
+	Masters   []int32  // the terminals whose masters it has open
+	Terminals []int32  // the terminals that it has open
+	Input     string   // the name in Shares of its standard input, if that is a pipe
+	Outputs   []string // the same for its standard output and error
+	Network   bool     // it has a TCP or UDP socket
+}
+
+// Divide returns the jobs in order of PID. It omits the process caller, its ancestors and the readers of its output.
+func Divide(all []Process, caller int32) []api.Job {
+	byPID := map[int32]*Process{}
+	for i := range all {
+		byPID[all[i].PID] = &all[i]
+	}
+	owned := map[int32]bool{} // terminals
+	for _, p := range byPID {
+		for _, terminal := range p.Masters {
+			owned[terminal] = true
+		}
+	}
+	omitCaller(byPID, caller)
+	logins, sets := map[int32][]*Process{}, unionFind{}
+	for pid, p := range byPID {
+		if p.usesLogin(owned) {
+			logins[p.Session] = append(logins[p.Session], p)
+			delete(byPID, pid)
+		}
+	}
+	for _, p := range byPID {
+		if byPID[p.Parent] != nil {
+			sets.join(p.PID, p.Parent)
+		}
+		sets.join(p.PID, session(p.Session))
+		for _, name := range p.Shares {
+			sets.join(p.PID, name)
+		}
+	}
+	members := map[any][]*Process{}
+	for _, p := range byPID {
+		members[sets.find(p.PID)] = append(members[sets.find(p.PID)], p)
+	}
+	var jobs []api.Job
+	for _, m := range members {
+		jobs = append(jobs, describe(m, kindOf(m)))
+	}
+	for _, m := range logins {
+		kind := api.JobLogin
+		if !slices.ContainsFunc(m, func(p *Process) bool { return !p.isShell() }) {
+			kind = api.JobIdleLogin
+		}
+		jobs = append(jobs, describe(m, kind))
+	}
+	slices.SortFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.PID, b.PID) })
+	return jobs
+}
+
+// session is a session ID as a key of unionFind.
+type session int32
+
+func omitCaller(byPID map[int32]*Process, caller int32) {
+	first := byPID[caller]
+	for p := first; p != nil; p = byPID[p.Parent] {
+		delete(byPID, p.PID)
+	}
+	for writers := []*Process{first}; first != nil && len(writers) > 0; writers = writers[1:] {
+		for pid, p := range byPID {
+			if p.Input != "" && slices.Contains(writers[0].Outputs, p.Input) {
+				writers = append(writers, p)
+				delete(byPID, pid)
+			}
+		}
+	}
+}
+
+// usesLogin reports whether a process depends on a terminal that no job provides, such as one of sshd or a console.
+// The terminal of a guest is that of its caller.
+func (p *Process) usesLogin(owned map[int32]bool) bool {
+	return p.Terminal != 0 && !owned[p.Terminal] && !p.Guest &&
+		(p.Session == p.PID || p.Group == p.Foreground || slices.Contains(p.Terminals, p.Terminal))
+}
+
+func (p *Process) isShell() bool {
+	return p.Away == 0 && slices.Contains([]string{"login", "su", "sudo", "sh", "dash", "bash", "bash-ll", "zsh",
+		"ksh", "csh", "tcsh", "fish"}, p.Name)
+}
+
+func kindOf(members []*Process) api.JobKind {
+	switch {
+	case !slices.ContainsFunc(members, func(p *Process) bool { return !p.Guest }):
+		return api.JobGuests
+	case slices.ContainsFunc(members, func(p *Process) bool { return p.Guest || p.ParentAway }):
+		return api.JobMixed
+	}
+	return api.JobFree
+}
+
+func describe(members []*Process, kind api.JobKind) api.Job {
+	job, byPID := api.Job{Kind: kind}, map[int32]*Process{}
+	for _, p := range members {
+		byPID[p.PID] = p
+	}
+	for _, pid := range slices.Sorted(maps.Keys(byPID)) {
+		p := byPID[pid]
+		if job.PID == 0 && byPID[p.Parent] == nil {
+			job.PID, job.Name, job.UID = id.PID(pid), p.Name, p.UID
+		}
+		if job.Network = job.Network || p.Network; p.Away == 0 {
+			job.PIDs = append(job.PIDs, id.PID(pid))
+			continue
+		} else if job.Away == nil {
+			job.Away = map[id.PID]id.Node{}
+		}
+		job.Away[id.PID(pid)] = p.Away
+	}
+	return job
+}
+
+// unionFind maps each key to another one of its set. The representative of a set has no entry.
+type unionFind map[any]any
+
+func (u unionFind) find(key any) any {
+	next, ok := u[key]
+	if !ok {
+		return key
+	}
+	u[key] = u.find(next)
+	return u[key]
+}
+
+func (u unionFind) join(a, b any) {
+	if a, b = u.find(a), u.find(b); a != b {
+		u[a] = b
+	}
+}

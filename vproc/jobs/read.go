@@ -1,0 +1,109 @@
+package jobs
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/usock"
+	"ssi/vproc/socket"
+)
+
+// ptsMajor is the major device number of pseudoterminal slaves.
+const ptsMajor = 136
+
+// Read describes a process, except for its ties to other nodes. It returns false if the process has exited.
+func Read(pid int32) (p Process, ok bool) {
+	status, err := proc.File(int(pid), "status")
+	if p.Relatives, ok = proc.RelativesOf(pid); !ok || err != nil || p.State == 'Z' {
+		return p, false
+	}
+	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
+	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &p.UID) // the kernel has written it
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid))     // empty if it has exited
+	for _, fd := range fds {
+		p.readDescriptor(fd)
+	}
+	p.readMappings()
+	return p, true
+}
+
+// readDescriptor never touches the file of a descriptor, whose server may be down.
+func (p *Process) readDescriptor(fd int) {
+	link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.PID, fd)) // empty if it was closed
+	switch number, isSlave := strings.CutPrefix(link, "/dev/pts/"); {
+	case strings.HasPrefix(link, "pipe:"):
+		if p.Shares = append(p.Shares, link); fd == 0 {
+			p.Input = link
+		} else if fd <= 2 {
+			p.Outputs = append(p.Outputs, link)
+		}
+	case strings.HasPrefix(link, "socket:"):
+		p.Shares = append(p.Shares, link)
+		p.readSocket(fd)
+	case link == "/dev/ptmx" || link == "/dev/pts/ptmx":
+		info, _ := proc.File(int(p.PID), "fdinfo/"+strconv.Itoa(fd))
+		p.Masters = append(p.Masters, p.addTerminal(string(proc.Field(info, "tty-index"))))
+	case isSlave:
+		p.Terminals = append(p.Terminals, p.addTerminal(number))
+	case link == "/dev/tty" || link == "/dev/console" || strings.HasPrefix(link, "/dev/tty"):
+		p.Terminals = append(p.Terminals, p.Terminal)
+	}
+}
+
+// addTerminal returns the device number of a pseudoterminal, as in proc_pid_stat(5).
+func (p *Process) addTerminal(number string) int32 {
+	n, _ := strconv.ParseUint(number, 10, 32) // the kernel has written it
+	p.Shares = append(p.Shares, "pts:"+number)
+	return int32(unix.Mkdev(ptsMajor, uint32(n)))
+}
+
+// readSocket adds the name of a socket's connection, if the peer may be on this node.
+func (p *Process) readSocket(fd int) {
+	pidfd, err := unix.PidfdOpen(int(p.PID), 0)
+	if err != nil {
+		return
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	own, err := unix.PidfdGetfd(pidfd, fd, 0)
+	if err != nil {
+		return
+	}
+	defer func() { _ = unix.Close(own) }()
+	name, _ := unix.Getsockname(own) // then it is of no known family
+	peer, unconnected := unix.Getpeername(own)
+	switch name.(type) {
+	case *unix.SockaddrUnix:
+		// A datagram socket's peer is usually a logger, which does not join its clients.
+		kind, _ := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_TYPE)
+		_, peerName := usock.Names(own)
+		if d, err := usock.Diagnose(own); err == nil && d.Peer != 0 && (kind != unix.SOCK_DGRAM || peerName == "") {
+			p.Shares = append(p.Shares, fmt.Sprintf("socket:[%d]", d.Peer))
+		}
+	case *unix.SockaddrInet4, *unix.SockaddrInet6:
+		if p.Network = true; unconnected == nil {
+			a, b := endpoint(name), endpoint(peer)
+			p.Shares = append(p.Shares, min(a, b)+" "+max(a, b))
+		}
+	}
+}
+
+func endpoint(name unix.Sockaddr) string {
+	a := socket.AddrOf(name)
+	return fmt.Sprint(a.Addr().Unmap(), ":", a.Port())
+}
+
+// readMappings adds the shared memory that is not a named file.
+func (p *Process) readMappings() {
+	maps, _ := proc.File(int(p.PID), "maps") // empty if it has exited
+	for line := range strings.Lines(string(maps)) {
+		const rights, device, inode = 1, 3, 4
+		if f := strings.Fields(line); strings.HasSuffix(line, " (deleted)\n") && strings.HasSuffix(f[rights], "s") {
+			p.Shares = append(p.Shares, f[device]+" "+f[inode])
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package migrate
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/socket"
+)
+
+// exitTimeout is how long a member that cannot be frozen may take to turn out to have exited.
+const exitTimeout = 200 * time.Millisecond
+
+// job is one attempt to migrate a job: a group that includes all its descendants, and that the target adopts. Its
+// members come and go until all are frozen, so rexecd finds them itself.
+type job struct {
+	eng    *Engine
+	ctx    context.Context // closes the streams
+	orders group           // the members that the node daemon has named
+	all    group           // the sources of this attempt, including those that have exited
+}
+
+// migrateJob migrates a job or leaves it running here, and returns its members.
+func (eng *Engine) migrateJob(ctx context.Context, orders group) (members group, err error) {
+	busy, cancel := context.WithTimeout(eng.ctx, busyTimeout)
+	defer cancel()
+	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
+		j := &job{eng: eng, ctx: ctx, orders: orders}
+		err = sys.OnThread(func() (err error) { members, err = j.attempt(); return err })
+		for _, m := range j.all {
+			err = cmp.Or(err, m.awaitPages())
+		}
+		if j.all.closeStreams(); !errors.Is(err, socket.ErrBusy) && !errors.Is(err, image.ErrStopped) {
+			break
+		}
+	}
+	return members, err
+}
+
+// attempt is group.attempt for a job.
+func (j *job) attempt() (frozen group, err error) {
+	defer func() { err = j.all.abort(err) }()
+	var tree []*image.Child
+	for {
+		if tree, err = j.eng.jobTree(j.roots()); err != nil {
+			return nil, err
+		}
+		added, err := j.add(tree)
+		if err != nil {
+			return nil, err
+		} else if len(added) == 0 {
+			break
+		} else if err := j.freeze(added); err != nil {
+			return nil, err
+		}
+	}
+	frozen = slices.DeleteFunc(slices.Clone(j.all), func(m *source) bool { return m.p == nil })
+	if len(frozen) == 0 {
+		return nil, errno.New(errno.NotFound, "", 0, "the job has exited")
+	}
+	for _, m := range frozen {
+		m.tree = tree
+	}
+	frozen.sort()
+	return frozen, frozen.migrateFrozen(j.eng)
+}
+
+// roots returns the known members that are alive.
+func (j *job) roots() (pids []int32) {
+	for _, m := range slices.Concat(j.orders, j.all) {
+		if !m.exited() {
+			pids = append(pids, int32(m.PID))
+		}
+	}
+	return pids
+}
+
+// add is step 1 for the live processes in tree that are new. It returns them.
+func (j *job) add(tree []*image.Child) (added group, err error) {
+	for _, c := range tree {
+		if c.Status != nil || j.all.has(c.Pid) {
+			continue
+		}
+		if len(j.all) == 4*maxGroupSize {
+			return nil, fmt.Errorf("its processes come and go too quickly; %w", socket.ErrBusy)
+		}
+		m := j.newSource(c)
+		j.all = append(j.all, m)
+		if err := m.connect(j.ctx, j.eng); err != nil {
+			return nil, errno.New(errno.Unavailable, "", m.To,
+				"it accepts no jobs: it is drained, unreachable or runs an earlier release (%v)", err)
+		}
+		m.begin(j.eng)
+		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !j.exits(m) {
+			return nil, fmt.Errorf("process %d: %w", m.PID, err)
+		}
+		added = append(added, m)
+	}
+	return added, nil
+}
+
+// newSource returns the source for a member. One that has no order gets that of its parent.
+func (j *job) newSource(c *image.Child) *source {
+	like := j.orders[0]
+	for _, m := range slices.Concat(j.all, j.orders) {
+		if int32(m.PID) == c.Pid || int32(m.PID) == c.Parent && int32(like.PID) != c.Pid {
+			like = m
+		}
+	}
+	m := &source{order: like.order, daemon: like.daemon}
+	m.PID, m.Guest, m.Context = id.PID(c.Pid), id.PID(c.Pid).Home() != j.eng.c.Node, 0
+	m.Inode, _ = inodeOf(m.PID)  // fails only if the process has exited
+	_, _ = rand.Read(m.Token[:]) // never fails
+	return m
+}
+
+// freeze is step 2. Parents come first, because one that is in vfork(2) stops only after its child has continued.
+func (j *job) freeze(added group) error {
+	for _, m := range added {
+		if m.files == nil { // it has exited
+			continue
+		}
+		if err := m.seize(j.eng); err != nil && !j.exits(m) {
+			return fmt.Errorf("process %d: %w", m.PID, err)
+		}
+	}
+	return nil
+}
+
+func (j *job) exits(m *source) bool { return poll.Until(j.eng.ctx, exitTimeout, m.exited) }
+
+func (m *source) exited() bool {
+	return protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) == protocol.CallerGone
+}

@@ -1,0 +1,122 @@
+package rexec
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/vproc/adoption"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/standin"
+)
+
+// A member of a job is a command only while it arrives. It has no caller.
+
+func (h migrationHost) HasCaller(pid int32) bool { return h.adopted.hasCaller(pid) }
+
+func (h migrationHost) Depart(p *inject.Process, to id.Node, token [protocol.TokenSize]byte, migrated [][]byte) {
+	pid := int32(p.PID)
+	if h.adopted.depart(pid); !h.isHome(pid) {
+		p.End()
+	} else if err := h.holders.replace(p, to, token, migrated); err != nil {
+		h.log.Warn("a process cannot become its own holder; its parent will see it as killed",
+			"op", "migrate", "pid", pid, "err", err)
+		p.End()
+	}
+}
+
+func (in *incoming) HoldsAny(ids []int32) bool { return in.runner.holders.holdsAny(ids) }
+
+func (in *incoming) FreeIDs(ids []int32) (done func(), err error) { return in.runner.holders.free(ids) }
+
+func (in *incoming) CreateJob(tree []*image.Child) (end func(), err error) {
+	runner := in.runner
+	members := make([]standin.Member, len(tree))
+	for i, c := range tree {
+		members[i] = standin.Member{PID: c.Pid, Parent: c.Parent, Group: c.Group, Session: c.Session}
+	}
+	ctx, cancel := context.WithTimeout(runner.ctx, idleTimeout)
+	defer cancel()
+	if err = runner.c.Places.CreateJob(ctx, members); errors.Is(err, unix.EEXIST) {
+		err = fmt.Errorf("one of the job's IDs is in use on this node: %w", cmp.Or(errors.Unwrap(err), err))
+	}
+	return func() { runner.c.Places.EndJob(members) }, err
+}
+
+// publishMember is Publish for a member of a job.
+func (c *command) publishMember() {
+	c.runner.adopted.adopt(c.p, "")
+	c.runner.holders.returned(c.p.pid)
+	c.runner.nodeLink.setPlaceholder(c.p.pid, false)
+}
+
+// finishMember ends the command of a member that runs.
+func (c *command) finishMember() {
+	c.io.Close()
+	_ = c.p.pidfd.Close()
+}
+
+// serveAdoption answers an adoption.Request.
+func (d *Daemon) serveAdoption(conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	var r adoption.Request
+	if json.NewDecoder(protocol.TimeoutConn{Conn: conn}).Decode(&r) != nil {
+		return
+	}
+	var reply any
+	switch {
+	case d.c.Places == nil:
+	case r.Holds != nil:
+		reply = d.runner.holders.update(r.Holds)
+	default:
+		reply = d.runner.adopted.report(r.Home)
+	}
+	_ = json.NewEncoder(protocol.TimeoutConn{Conn: conn}).Encode(reply) // the node daemon asks again
+}
+
+// AskAdoption implements adoption.Config.Rexecd.
+func (s *Server) AskAdoption(ctx context.Context, r adoption.Request, reply any) error {
+	return s.askRexecd(ctx, protocol.ConnAdoption, r, reply)
+}
+
+// Served is migrate.Engine.Served.
+func (s *Server) Served(ctx context.Context) (what []string, err error) {
+	err = s.askRexecd(ctx, protocol.ConnServed, nil, &what)
+	return what, err
+}
+
+// askRexecd sends a request unless that is nil, and reads the reply. It does nothing if rexecd is of an earlier release.
+func (s *Server) askRexecd(ctx context.Context, connType byte, request, reply any) error {
+	if current, err := s.AcceptsDirect(); err != nil || !current {
+		return err
+	}
+	conn, err := s.daemon.dial(connType, 0)
+	if err != nil {
+		return fmt.Errorf("rexecd is not accepting connections: %w", err)
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	if request != nil {
+		if err := json.NewEncoder(conn).Encode(request); err != nil {
+			return err
+		}
+	}
+	return json.NewDecoder(conn).Decode(reply)
+}
+
+// Adopted reports whether a process of another home node runs here without a surrogate.
+func (s *Server) Adopted(pid id.PID) bool {
+	records := proc.Notes{Dir: filepath.Join(s.c.RunDir, recordsDir)}
+	return s.c.Places.Here(pid) && strings.HasPrefix(records.Text(int32(pid)), orphanRecord)
+}

@@ -1,0 +1,142 @@
+package standin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// A job that this node adopts has no relatives elsewhere. CreateJob builds its whole process tree from placeholders,
+// and Create then turns each into a member. No placeholder remains.
+
+// CreateJob creates a placeholder for each member of a job. EndJob must follow, even after an error.
+func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
+	steps, err := planJob(members)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b := &jobBuilder{Maker: m, tasks: map[int32]*standin{}}
+	if err = b.start(ctx); err != nil {
+		return err
+	}
+	for _, s := range steps {
+		if err := b.do(s); err != nil {
+			for _, task := range b.tasks {
+				m.end(task)
+			}
+			return err
+		}
+	}
+	for _, member := range members {
+		s := b.tasks[member.PID]
+		s.member, s.mirror, s.parent = true, member.Parent != 1, member.Parent
+	}
+	return nil
+}
+
+// EndJob ends the placeholders of a job that have not become processes.
+func (m *Maker) EndJob(members []Member) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, member := range members {
+		if s := m.all[member.PID]; s != nil && s.member {
+			m.end(s)
+		}
+	}
+}
+
+// jobBuilder performs the steps of a plan. Maker.mu must be held.
+type jobBuilder struct {
+	*Maker
+	tasks map[int32]*standin // by their PIDs in the plan
+}
+
+// start creates the seed, outside the cgroup of the guests.
+func (b *jobBuilder) start(ctx context.Context) (err error) {
+	if b.closed {
+		return errors.New("the daemon is stopping")
+	}
+	if err := b.ensureRoot(ctx); err != nil {
+		return err
+	}
+	s, err := b.forkHelper(b.all[b.root], unix.CLONE_PARENT, 0)
+	if err != nil {
+		return err
+	}
+	if b.tasks[seed] = s; b.c.LeaveGuests != nil {
+		if err = b.c.LeaveGuests(int(s.pid)); err != nil {
+			b.end(s)
+		}
+	}
+	return err
+}
+
+func (b *jobBuilder) do(s step) (err error) {
+	by := b.tasks[s.by]
+	switch s.do {
+	case forkChild, forkSibling:
+		var task *standin
+		if task, err = b.fork(by, s); err == nil {
+			b.tasks[s.pid] = task
+		}
+	case newSession:
+		err = b.enter(by, placeOfLeader(by.pid), 0)
+	case joinGroup:
+		err = b.join(by, wish{group: s.pid})
+	case exit:
+		b.end(by)
+		b.awaitEnd(by.pid) // its parent must reap it while that is a placeholder
+	}
+	return err
+}
+
+func (b *jobBuilder) fork(by *standin, s step) (*standin, error) {
+	switch {
+	case s.pid < 0:
+		return b.forkHelper(by, 0, unix.SIGCHLD)
+	case b.living(s.pid) != nil:
+		return nil, fmt.Errorf("process %d: %w", s.pid, unix.EEXIST)
+	}
+	w := wish{group: by.group, session: by.session, parent: by.pid}
+	if s.do == forkSibling {
+		w.parent = 1
+	}
+	if !exists(s.pid) || isZombie(s.pid) { // the job may have just left this node
+		b.dying[s.pid] = time.Now()
+	}
+	return b.ensure(s.pid, by, w)
+}
+
+// forkHelper has a placeholder create another one with any PID.
+func (m *Maker) forkHelper(by *standin, flags uint64, exit unix.Signal) (*standin, error) {
+	sh := m.sheet()
+	clone := sys.CloneArgs(flags, exit, 0, 0)
+	made := sh.order(sys.Forks|sys.Needed, unix.SYS_CLONE3, sh.put(clone), uint64(len(clone)))
+	if err := m.carryOut(by, sh); err != nil {
+		return nil, err
+	}
+	if e, err := m.awaitResult(by, made); err != nil {
+		return nil, err
+	} else if e != 0 {
+		return nil, unplaceable("create a placeholder process: %w", e)
+	}
+	pid, _, _ := m.arena.Result(made)
+	pidfd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil {
+		_ = unix.Kill(int(pid), unix.SIGKILL)
+		return nil, unplaceable("process %d: %w", pid, err)
+	}
+	s := &standin{pid: int32(pid), parent: by.pid, group: by.group, session: by.session, pidfd: pidfd, tty: by.tty}
+	if flags&unix.CLONE_PARENT != 0 {
+		s.parent = by.parent
+	}
+	m.take(s)
+	return s, nil
+}

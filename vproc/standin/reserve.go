@@ -1,0 +1,73 @@
+package standin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+)
+
+// Reserve keeps the kernel from allocating an ID until Unreserve. It fails with EEXIST if the ID is in use.
+func (m *Maker) Reserve(ctx context.Context, pid int32) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s := m.living(pid); s != nil && s.reserved {
+		return nil
+	} else if s != nil {
+		return fmt.Errorf("process %d: %w", pid, unix.EEXIST)
+	} else if m.closed {
+		return errors.New("the daemon is stopping")
+	}
+	if err := m.ensureRoot(ctx); err != nil {
+		return err
+	}
+	s, err := m.ensure(pid, m.all[m.root], wish{group: pid, session: pid, parent: 1})
+	if err == nil {
+		s.reserved = true
+	}
+	return err
+}
+
+// Unreserve ends the placeholder of Reserve, if there is one.
+func (m *Maker) Unreserve(pid int32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s := m.all[pid]; s != nil && s.reserved {
+		m.end(s)
+	}
+}
+
+// YieldReserved is like Yield for the placeholder of Reserve.
+func (m *Maker) YieldReserved(pid int32) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := m.living(pid)
+	if s == nil || !s.reserved {
+		return false
+	}
+	delete(m.all, pid)
+	_ = unix.Close(s.pidfd)
+	return true
+}
+
+// Tidy ends the placeholders that nothing needs now, and waits until their IDs are free.
+func (m *Maker) Tidy() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.endUnneeded()
+	for pid := range m.dying {
+		if isZombie(pid) || isStandIn(int(pid)) && m.all[pid] == nil {
+			m.awaitEnd(pid)
+		}
+	}
+}
+
+func placeOfLeader(pid int32) proc.Place { return proc.Place{PID: pid, Group: pid, Session: pid} }
+
+func isZombie(pid int32) bool {
+	_, is := proc.Zombie(pid)
+	return is
+}

@@ -1,0 +1,160 @@
+package vproc
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/internal/api"
+	"ssi/internal/ctxnode"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/jobs"
+	"ssi/vproc/procfs"
+	"ssi/vproc/surrogate"
+)
+
+// migrateFromTimeout limits a migration that another node has requested. The migration fails earlier if it makes no
+// progress.
+const migrateFromTimeout = 24 * time.Hour
+
+// registerDrain registers the methods for package drain, which the local socket forwards to the node concerned.
+func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
+	t.Handle(api.MethodSurvey, ics.JSON(s.survey))
+	t.Handle(api.MethodMigrateFrom, ics.JSON(func(ctx context.Context, m api.MigrateFrom) (api.Migrated, error) {
+		all, err := s.rexec.MigrateTogether(ctx, api.Peer{}, m.MigrateProcess)
+		return api.Migrated{With: all}, err
+	}))
+	local.Handle(api.MethodSurvey, api.Limited(true, api.Answers(
+		func(ctx context.Context, p api.SurveyParams) (api.Survey, error) {
+			return ics.CallJSON[api.Survey](ctx, t, p.Node, api.MethodSurvey, p)
+		})))
+	local.Handle(api.MethodMigrateFrom, api.With(func(ctx context.Context, c *api.Call, m api.MigrateFrom) error {
+		if !c.Peer.Root() {
+			return errno.New(errno.Permission, c.Method, 0, "only root may do this")
+		} else if !m.To.Valid() || m.PID <= 0 {
+			return errno.New(errno.Invalid, "", 0, "a valid PID and node number are required")
+		}
+		ctx, cancel := context.WithTimeout(ctx, migrateFromTimeout)
+		defer cancel()
+		reply, err := ics.CallJSON[api.Migrated](ctx, t, m.Node, api.MethodMigrateFrom, m)
+		if err != nil {
+			return err
+		}
+		return c.Reply(reply)
+	}))
+}
+
+// survey lists what would end with this node.
+func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Survey, err error) {
+	all, err := s.userProcesses()
+	if err != nil {
+		return survey, err
+	}
+	survey.Jobs = jobs.Divide(all, int32(p.Caller))
+	if survey.Objects, err = ipcObjects(ctx); err != nil {
+		return survey, fmt.Errorf("list the IPC objects: %w", err)
+	}
+	served, err := s.rexec.Served(ctx)
+	survey.Objects = append(survey.Objects, served...)
+	return survey, err
+}
+
+// userProcesses returns the processes of the process space and their descendants, and the surrogates.
+func (s *Space) userProcesses() (all []jobs.Process, err error) {
+	view, err := procfs.View(s.keep)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = view.Close() }()
+	namespace, err := sys.Inode(int(view.Fd()))
+	if err != nil {
+		return nil, err
+	}
+	pids, err := proc.Numbers("/proc")
+	if err != nil {
+		return nil, err
+	}
+	var found []int32
+	for _, pid := range pids {
+		if inProcessSpace(pid, namespace) {
+			found = append(found, int32(pid))
+		}
+	}
+	surrogates, seen := s.locations.Surrogates(), map[int32]bool{}
+	for ; len(found) > 0; found = found[1:] {
+		pid := id.PID(found[0])
+		if seen[found[0]] || pid.Home() == 0 {
+			continue
+		}
+		seen[found[0]] = true
+		isSurrogate := slices.Contains(surrogates, pid)
+		p, ok := jobs.Read(found[0])
+		if !ok || s.locations.Hidden(pid) && !isSurrogate || servesCluster(&p) {
+			continue
+		}
+		if isSurrogate {
+			p.Away = s.locations.Elsewhere(pid)
+		}
+		p.Guest = s.locations.Here(pid) && !s.rexec.Adopted(pid)
+		p.ParentAway = id.PID(p.Parent).Home() != s.cluster.Self() && surrogate.Is(int(p.Parent))
+		all, found = append(all, p), append(found, proc.Children(p.PID)...)
+	}
+	return all, nil
+}
+
+// inProcessSpace reports whether a process has the users' mount namespace, or was started in their cgroups.
+func inProcessSpace(pid int, namespace uint64) bool {
+	var st unix.Stat_t
+	if unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid), &st) == nil && st.Ino == namespace {
+		return true
+	}
+	if _, plain := ctxnode.Of(pid); plain {
+		return true
+	}
+	cgroups, _ := proc.File(pid, "cgroup") // empty if it has exited
+	base := strings.Split(os.Getenv(keeper.CgroupEnv), "/")
+	return len(base) > 2 && strings.Contains(string(cgroups), "/"+strings.Join(base[len(base)-2:], "/")+"/")
+}
+
+// servesCluster reports whether a process is a daemon of ssi, or works for one.
+func servesCluster(p *jobs.Process) bool {
+	return keeper.RoleOf(int(p.PID)) != "" || isHelper(int(p.PID), int(p.Parent)) ||
+		p.Parent > 1 && keeper.RoleOf(int(p.Parent)) != "" || proc.Program(int(p.PID)) == "memfd:"+proc.StandIn
+}
+
+// ipcObjects names the IPC objects that this node stores.
+func ipcObjects(ctx context.Context) (names []string, err error) {
+	if _, err := os.Stat(keeper.IODSocket); err != nil {
+		return nil, nil //nolint:nilerr // this node has no iod
+	}
+	var sysv api.SysVObjects
+	var shm api.ShmFiles
+	var queues api.Queues
+	for method, reply := range map[string]any{api.MethodSysV: &sysv, api.MethodShmFiles: &shm,
+		api.MethodQueues: &queues} {
+		if err := api.Ask(ctx, keeper.IODSocket, method, struct{}{}, reply); err != nil {
+			return nil, err
+		}
+	}
+	kinds := map[string]string{"sem": "semaphore set", "msg": "message queue", "shm": "shared memory segment"}
+	for _, o := range sysv.Objects {
+		names = append(names, fmt.Sprintf("System V %s %d", kinds[o.Kind], o.ID))
+	}
+	for _, f := range shm.Files {
+		names = append(names, fmt.Sprintf("file %q", "/dev/shm/"+f.Name))
+	}
+	for _, q := range queues.Queues {
+		names = append(names, fmt.Sprintf("POSIX message queue %q", q.Name))
+	}
+	return names, nil
+}
