@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"ssi/internal/api"
@@ -139,11 +140,7 @@ func (p *pass) result(s api.Survey) *Result {
 			continue
 		}
 		err := cmp.Or(p.failures[job.PID], errors.New("it started or changed during the drain"))
-		reason := err.Error()
-		if e, ours := errors.AsType[*errno.Error](err); ours && e.Op != "" {
-			reason = (&errno.Error{Node: e.Node, Text: e.Text}).Error()
-		}
-		r.Jobs = append(r.Jobs, Remnant{job, reason})
+		r.Jobs = append(r.Jobs, Remnant{job, err.Error()})
 	}
 	return r
 }
@@ -249,6 +246,10 @@ func (d *Drainer) migrate(ctx context.Context, job api.Job, from, to id.Node, pi
 		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: d.DryRun}}, &done)
 	if err == nil && len(done.With) > 0 {
 		d.Moved(Move{job, done.With})
+	}
+	if e, ours := errors.AsType[*errno.Error](err); ours { // the caller names the job and its node
+		_, reason, _ := strings.Cut(e.Text, "cannot migrate the processes: ")
+		return errno.New(e.Kind, "", 0, "%s", cmp.Or(reason, e.Text))
 	}
 	return err
 }

@@ -19,6 +19,7 @@ const (
 
 	// dirPrefix and the number of a node are the directory of api.DevicesDir that is the /dev of its processes.
 	dirPrefix = ".context"
+	ptsDir    = "/dev/pts"
 	treeKind  = "fuse.ssi-dev"
 )
 
@@ -51,8 +52,8 @@ func ParseDir(name string) id.Node {
 	return 0
 }
 
-// Of is the context of a process of this node; 0 is this node. plain is false then, and if the process has mounts of
-// its own.
+// Of is the context of a process of this node; 0 is this node. plain reports whether its mount namespace is one that
+// Spaces has made, which differs from the view only in /dev.
 func Of(pid int) (n id.Node, plain bool) {
 	mounts, _ := proc.File(pid, "mountinfo") // else it has ended
 	return In(string(mounts), link(pid, "ns/mnt"))
@@ -60,18 +61,19 @@ func Of(pid int) (n id.Node, plain bool) {
 
 // In is Of by a proc_pid_mountinfo(5), and the name of its namespace.
 func In(mountinfo, namespace string) (n id.Node, plain bool) {
-	if !strings.Contains(mountinfo, dirPrefix) {
+	if !strings.Contains(mountinfo, dirPrefix) && !strings.Contains(mountinfo, " devpts mnt:[") {
 		return 0, false
 	}
+	ownPts := false
 	for _, m := range proc.Mounts(mountinfo) {
-		if m.Dir != "/dev" {
+		if ownPts = ownPts || m.Dir == ptsDir && m.Source == namespace; m.Dir != "/dev" {
 			continue
 		}
 		if n, plain = 0, plain || m.Source == namespace; m.Kind == treeKind {
 			n = ParseDir(path.Base(m.Root))
 		}
 	}
-	return n, plain && n != 0
+	return n, plain && n != 0 || ownPts
 }
 
 func link(pid int, name string) string {

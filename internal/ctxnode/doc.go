@@ -11,6 +11,8 @@
 //
 // Only the kernel therefore tracks each process's context, and /dev/null never waits for a daemon.
 //
+// A job whose pseudoterminals would lose their numbers gets a similar namespace, in which only /dev/pts differs.
+//
 // Spaces creates the namespaces under its lock. Processes that arrive from one node within keepTime share a
 // namespace, which disappears with its last process. There is one goroutine during a call, and a timer per cached
 // namespace.

@@ -31,6 +31,27 @@ type Spaces struct {
 
 // Open opens the namespace of a context, 0 being this node, and its root directory as O_PATH. The caller closes both.
 func (s *Spaces) Open(n id.Node) (ns, root int, err error) {
+	if n == 0 {
+		return s.open(nil)
+	}
+	return s.open(func(plain *os.Root) (*os.File, error) { return s.leaveFor(n, plain) })
+}
+
+// OpenWithOwnPts is like Open for a new namespace whose context is this node, and whose /dev/pts is empty.
+func (s *Spaces) OpenWithOwnPts() (ns, root int, err error) {
+	var space *os.File
+	defer func() { _ = space.Close() }() // if there is one
+	return s.open(func(plain *os.Root) (_ *os.File, err error) {
+		space, err = copyView(plain, func(name string) error {
+			const options = "newinstance,ptmxmode=0666,mode=0620,gid=5" // as on Debian
+			return os.NewSyscallError("mount", unix.Mount(name, ptsDir, "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options))
+		})
+		return space, err
+	})
+}
+
+// open opens the view, or the namespace into which leave takes a thread from there.
+func (s *Spaces) open(leave func(plain *os.Root) (*os.File, error)) (ns, root int, err error) {
 	view, err := s.View()
 	if err != nil {
 		return -1, -1, err
@@ -46,8 +67,8 @@ func (s *Spaces) Open(n id.Node) (ns, root int, err error) {
 	err = sys.OnThread(func() error {
 		space := view
 		err := errors.Join(unix.Unshare(unix.CLONE_FS), enter(view))
-		if err == nil && n != 0 {
-			space, err = s.leaveFor(n, plain)
+		if err == nil && leave != nil {
+			space, err = leave(plain)
 		}
 		if err != nil {
 			return err
@@ -72,6 +93,20 @@ func (s *Spaces) leaveFor(n id.Node, plain *os.Root) (*os.File, error) {
 	if ns := s.made[n]; ns != nil {
 		return ns, enter(ns)
 	}
+	ns, err := copyView(plain, func(name string) error { return mountDev(n, name) })
+	if err != nil {
+		return nil, err
+	}
+	if s.made == nil {
+		s.made = map[id.Node]*os.File{}
+	}
+	s.made[n] = ns
+	time.AfterFunc(keepTime, func() { s.forget(n) })
+	return ns, nil
+}
+
+// copyView takes a thread from the view into a copy of it, and calls mount with the name of that namespace.
+func copyView(plain *os.Root, mount func(name string) error) (*os.File, error) {
 	if err := share(plain); err != nil {
 		return nil, fmt.Errorf("share the mounts of users: %w", err)
 	}
@@ -80,7 +115,7 @@ func (s *Spaces) leaveFor(n id.Node, plain *os.Root) (*os.File, error) {
 	}
 	name, err := plain.Readlink("thread-self/ns/mnt")
 	if err == nil {
-		err = mountDev(n, name)
+		err = mount(name)
 	}
 	if err != nil {
 		return nil, err
@@ -94,12 +129,7 @@ func (s *Spaces) leaveFor(n id.Node, plain *os.Root) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.made == nil {
-		s.made = map[id.Node]*os.File{}
-	}
-	s.made[n] = os.NewFile(uintptr(fd), name)
-	time.AfterFunc(keepTime, func() { s.forget(n) })
-	return s.made[n], nil
+	return os.NewFile(uintptr(fd), name), nil
 }
 
 func (s *Spaces) forget(n id.Node) {

@@ -61,6 +61,7 @@ type Process struct {
 	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
 	UsesTiles     bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
 	Job           []*Child               `protobuf:"bytes,62,rep,name=job,proto3" json:"job,omitempty"`                                                                                                          // from version 5 on: all processes of a job that the target adopts, including zombies
+	Ptys          []*Pty                 `protobuf:"bytes,64,rep,name=ptys,proto3" json:"ptys,omitempty"`                                                                                                        // of the job, in its first member
 	Stopped       bool                   `protobuf:"varint,63,opt,name=stopped,proto3" json:"stopped,omitempty"`                                                                                                 // by a signal; only in a job
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
@@ -335,6 +336,13 @@ func (x *Process) GetJob() []*Child {
 	return nil
 }
 
+func (x *Process) GetPtys() []*Pty {
+	if x != nil {
+		return x.Ptys
+	}
+	return nil
+}
+
 func (x *Process) GetStopped() bool {
 	if x != nil {
 		return x.Stopped
@@ -426,6 +434,155 @@ func (x *Child) GetParent() int32 {
 	return 0
 }
 
+// Pty is a pseudoterminal: see ptys.go.
+type Pty struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"` // in /dev/pts
+	User          uint32                 `protobuf:"varint,2,opt,name=user,proto3" json:"user,omitempty"`
+	Group         uint32                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
+	Mode          uint32                 `protobuf:"varint,4,opt,name=mode,proto3" json:"mode,omitempty"`
+	Session       int32                  `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"` // that it controls, or 0
+	Foreground    int32                  `protobuf:"varint,6,opt,name=foreground,proto3" json:"foreground,omitempty"`
+	Modes         []byte                 `protobuf:"bytes,7,opt,name=modes,proto3" json:"modes,omitempty"`                                        // unix.Termios
+	Size          []byte                 `protobuf:"bytes,8,opt,name=size,proto3" json:"size,omitempty"`                                          // struct winsize
+	Packets       bool                   `protobuf:"varint,9,opt,name=packets,proto3" json:"packets,omitempty"`                                   // TIOCPKT
+	Exclusive     bool                   `protobuf:"varint,10,opt,name=exclusive,proto3" json:"exclusive,omitempty"`                              // TIOCEXCL
+	Lines         [][]byte               `protobuf:"bytes,11,rep,name=lines,proto3" json:"lines,omitempty"`                                       // complete lines of unread input
+	Input         []byte                 `protobuf:"bytes,12,opt,name=input,proto3" json:"input,omitempty"`                                       // the rest of it
+	Output        []byte                 `protobuf:"bytes,13,opt,name=output,proto3" json:"output,omitempty"`                                     // not yet read from the master
+	OutputStopped bool                   `protobuf:"varint,14,opt,name=output_stopped,json=outputStopped,proto3" json:"output_stopped,omitempty"` // by ^S
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pty) Reset() {
+	*x = Pty{}
+	mi := &file_vproc_image_image_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pty) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pty) ProtoMessage() {}
+
+func (x *Pty) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pty.ProtoReflect.Descriptor instead.
+func (*Pty) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Pty) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Pty) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *Pty) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Pty) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *Pty) GetSession() int32 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *Pty) GetForeground() int32 {
+	if x != nil {
+		return x.Foreground
+	}
+	return 0
+}
+
+func (x *Pty) GetModes() []byte {
+	if x != nil {
+		return x.Modes
+	}
+	return nil
+}
+
+func (x *Pty) GetSize() []byte {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+func (x *Pty) GetPackets() bool {
+	if x != nil {
+		return x.Packets
+	}
+	return false
+}
+
+func (x *Pty) GetExclusive() bool {
+	if x != nil {
+		return x.Exclusive
+	}
+	return false
+}
+
+func (x *Pty) GetLines() [][]byte {
+	if x != nil {
+		return x.Lines
+	}
+	return nil
+}
+
+func (x *Pty) GetInput() []byte {
+	if x != nil {
+		return x.Input
+	}
+	return nil
+}
+
+func (x *Pty) GetOutput() []byte {
+	if x != nil {
+		return x.Output
+	}
+	return nil
+}
+
+func (x *Pty) GetOutputStopped() bool {
+	if x != nil {
+		return x.OutputStopped
+	}
+	return false
+}
+
 type Machine struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Kernel   string                 `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`     // its release
@@ -442,7 +599,7 @@ type Machine struct {
 
 func (x *Machine) Reset() {
 	*x = Machine{}
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +611,7 @@ func (x *Machine) String() string {
 func (*Machine) ProtoMessage() {}
 
 func (x *Machine) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +624,7 @@ func (x *Machine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Machine.ProtoReflect.Descriptor instead.
 func (*Machine) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Machine) GetKernel() string {
@@ -530,7 +687,7 @@ type XsaveLayout struct {
 
 func (x *XsaveLayout) Reset() {
 	*x = XsaveLayout{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +699,7 @@ func (x *XsaveLayout) String() string {
 func (*XsaveLayout) ProtoMessage() {}
 
 func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +712,7 @@ func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveLayout.ProtoReflect.Descriptor instead.
 func (*XsaveLayout) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *XsaveLayout) GetSize() uint32 {
@@ -583,7 +740,7 @@ type XsaveComponent struct {
 
 func (x *XsaveComponent) Reset() {
 	*x = XsaveComponent{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +752,7 @@ func (x *XsaveComponent) String() string {
 func (*XsaveComponent) ProtoMessage() {}
 
 func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +765,7 @@ func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveComponent.ProtoReflect.Descriptor instead.
 func (*XsaveComponent) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *XsaveComponent) GetNumber() uint32 {
@@ -659,7 +816,7 @@ type Thread struct {
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +828,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +841,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -835,7 +992,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +1004,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +1017,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -930,7 +1087,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1099,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1112,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -1041,7 +1198,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1210,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1223,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1101,7 +1258,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xaa\f\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xce\f\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1139,7 +1296,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\acontext\x18< \x01(\rR\acontext\x12\x1d\n" +
 	"\n" +
 	"uses_tiles\x18= \x01(\bR\tusesTiles\x12\"\n" +
-	"\x03job\x18> \x03(\v2\x10.ssi.image.ChildR\x03job\x12\x18\n" +
+	"\x03job\x18> \x03(\v2\x10.ssi.image.ChildR\x03job\x12\"\n" +
+	"\x04ptys\x18@ \x03(\v2\x0e.ssi.image.PtyR\x04ptys\x12\x18\n" +
 	"\astopped\x18? \x01(\bR\astopped\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
@@ -1163,7 +1321,25 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\asession\x18\x03 \x01(\x05R\asession\x12\x1b\n" +
 	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01\x12\x16\n" +
 	"\x06parent\x18\x05 \x01(\x05R\x06parentB\t\n" +
-	"\a_status\"\xd0\x01\n" +
+	"\a_status\"\xe2\x02\n" +
+	"\x03Pty\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\rR\x04user\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\rR\x05group\x12\x12\n" +
+	"\x04mode\x18\x04 \x01(\rR\x04mode\x12\x18\n" +
+	"\asession\x18\x05 \x01(\x05R\asession\x12\x1e\n" +
+	"\n" +
+	"foreground\x18\x06 \x01(\x05R\n" +
+	"foreground\x12\x14\n" +
+	"\x05modes\x18\a \x01(\fR\x05modes\x12\x12\n" +
+	"\x04size\x18\b \x01(\fR\x04size\x12\x18\n" +
+	"\apackets\x18\t \x01(\bR\apackets\x12\x1c\n" +
+	"\texclusive\x18\n" +
+	" \x01(\bR\texclusive\x12\x14\n" +
+	"\x05lines\x18\v \x03(\fR\x05lines\x12\x14\n" +
+	"\x05input\x18\f \x01(\fR\x05input\x12\x16\n" +
+	"\x06output\x18\r \x01(\fR\x06output\x12%\n" +
+	"\x0eoutput_stopped\x18\x0e \x01(\bR\routputStopped\"\xd0\x01\n" +
 	"\aMachine\x12\x16\n" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
 	"\x04vdso\x18\x02 \x01(\fR\x04vdso\x12\x1a\n" +
@@ -1252,49 +1428,51 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_vproc_image_image_proto_goTypes = []any{
 	(*Process)(nil),        // 0: ssi.image.Process
 	(*Child)(nil),          // 1: ssi.image.Child
-	(*Machine)(nil),        // 2: ssi.image.Machine
-	(*XsaveLayout)(nil),    // 3: ssi.image.XsaveLayout
-	(*XsaveComponent)(nil), // 4: ssi.image.XsaveComponent
-	(*Thread)(nil),         // 5: ssi.image.Thread
-	(*Credentials)(nil),    // 6: ssi.image.Credentials
-	(*Area)(nil),           // 7: ssi.image.Area
-	(*Timer)(nil),          // 8: ssi.image.Timer
-	nil,                    // 9: ssi.image.Process.ActionsEntry
-	nil,                    // 10: ssi.image.Process.TunablesEntry
-	nil,                    // 11: ssi.image.Process.SettingsEntry
-	nil,                    // 12: ssi.image.Process.ControlsEntry
-	nil,                    // 13: ssi.image.Process.HugePagesEntry
-	nil,                    // 14: ssi.image.Thread.SettingsEntry
-	(*Inode)(nil),          // 15: ssi.image.Inode
-	(*File)(nil),           // 16: ssi.image.File
+	(*Pty)(nil),            // 2: ssi.image.Pty
+	(*Machine)(nil),        // 3: ssi.image.Machine
+	(*XsaveLayout)(nil),    // 4: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil), // 5: ssi.image.XsaveComponent
+	(*Thread)(nil),         // 6: ssi.image.Thread
+	(*Credentials)(nil),    // 7: ssi.image.Credentials
+	(*Area)(nil),           // 8: ssi.image.Area
+	(*Timer)(nil),          // 9: ssi.image.Timer
+	nil,                    // 10: ssi.image.Process.ActionsEntry
+	nil,                    // 11: ssi.image.Process.TunablesEntry
+	nil,                    // 12: ssi.image.Process.SettingsEntry
+	nil,                    // 13: ssi.image.Process.ControlsEntry
+	nil,                    // 14: ssi.image.Process.HugePagesEntry
+	nil,                    // 15: ssi.image.Thread.SettingsEntry
+	(*Inode)(nil),          // 16: ssi.image.Inode
+	(*File)(nil),           // 17: ssi.image.File
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
-	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	5,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	6,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	7,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	15, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	16, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	9,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	8,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	10, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	11, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	3,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
+	6,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	7,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	8,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	16, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	17, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	10, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	9,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	11, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	12, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	12, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	13, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	13, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	14, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
 	1,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
-	3,  // 14: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	4,  // 15: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	14, // 16: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	2,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
+	4,  // 15: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	5,  // 16: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	15, // 17: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1310,7 +1488,7 @@ func file_vproc_image_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

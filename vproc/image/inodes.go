@@ -168,11 +168,11 @@ func (r *Restorer) findInodes() error {
 			fd, err = r.findAliased(in)
 		case err == nil:
 		case in.Described:
-			fd, err = r.common(CommonKey{true, in.Common})
+			fd, err = r.common(CommonKey{Inode: true, Number: in.Common})
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
 			if r.carried[n] = true; err == nil && in.Common != 0 {
-				err = r.offer(CommonKey{true, in.Common}, fd)
+				err = r.offer(CommonKey{Inode: true, Number: in.Common}, fd)
 			}
 		case r.move != nil && !in.Mapped && !in.Watched &&
 			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):

@@ -48,6 +48,10 @@ var kinds = [...]kind{
 	{kindOfNode, 0, nil, nil, reopenOfKernel, finishOfNode},
 	{kindCarrier, 6, nil, nil, reopenSocket, nil},
 	{kindPackets, 2, nil, nil, reopenPipe, nil},
+	{kindFifo, 3, nil, nil, reopenFifo, nil},
+	{kindMaster, 1, nil, nil, reopenMaster, nil},
+	{kindSlave, 1, nil, nil, reopenSlave, nil},
+	{kindHungUp, 0, nil, nil, reopenHungUp, nil},
 }
 
 func kindOf(f *File) (kind, error) {

@@ -20,6 +20,8 @@ func describePipe(s *Snapshot, f *openFile) error {
 	switch holders := s.others.holders(f.link, f.inode); {
 	case len(holders) > 0:
 		return s.leavePipe(f, sharedWith(holders[0].pid))
+	case !strings.HasPrefix(f.link, "pipe:") && s.InJob():
+		return s.describeFifo(f)
 	case !strings.HasPrefix(f.link, "pipe:"):
 		return s.leavePipe(f, errors.New("a fifo cannot be saved"))
 	case s.endUnseen(f):

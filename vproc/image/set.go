@@ -32,6 +32,10 @@ type Set struct {
 	inodes  map[[2]uint64]uint32 // those that are unlinked and described, by device and inode
 	others  *others
 	shares  bool
+
+	// These are only for a job.
+	ptys  map[uint32]ownPty  // by number; nil until they are described
+	fifos map[[2]uint64]bool // those whose content is described, by device and inode
 }
 
 // commonFile is an open file description of a member.
@@ -44,7 +48,7 @@ type commonFile struct {
 
 // NewSet makes one whose processes are described in this order. Their streams have its name.
 func NewSet(name []byte, node id.Node, members []*inject.Process) *Set {
-	s := &Set{name: name, node: node, members: members, inodes: map[[2]uint64]uint32{}}
+	s := &Set{name: name, node: node, members: members, inodes: map[[2]uint64]uint32{}, fifos: map[[2]uint64]bool{}}
 	s.others = &others{but: s.Has}
 	return s
 }
@@ -90,7 +94,9 @@ func (s *Snapshot) joinSet() error {
 		s.Members = append(s.Members, int32(p.PID))
 	}
 	for i := 0; i < len(s.open); i++ {
-		if f := s.open[i]; f.shareable() && !set.share(f) {
+		// Processes see each other's O_NONBLOCK on a terminal.
+		f := s.open[i]
+		if (f.shareable() || s.InJob() && strings.HasPrefix(f.link, "/dev/pts/")) && !set.share(f) {
 			if err := s.borrowEnds(f); err != nil {
 				return fmt.Errorf("%s: %w", f, err)
 			}
@@ -177,14 +183,16 @@ type Member interface {
 
 // Commons is what those that were restored have made for the others. Its zero value is empty; it must be closed.
 type Commons struct {
-	mu    sync.Mutex // a leaf
-	files map[CommonKey]int
+	mu     sync.Mutex // a leaf
+	files  map[CommonKey]int
+	slaves []int // see CreatePtys
 }
 
 // CommonKey identifies a file in Commons.
 type CommonKey struct {
 	Inode  bool
 	Number uint32
+	Pty    bool `json:",omitempty"` // it is the master with that number
 }
 
 // Close closes its files.
@@ -194,7 +202,8 @@ func (c *Commons) Close() {
 	for _, fd := range c.files {
 		_ = unix.Close(fd)
 	}
-	c.files = nil
+	usock.CloseAll(c.slaves)
+	c.files, c.slaves = nil, nil
 }
 
 func (r *Restorer) commons() (*Commons, error) {

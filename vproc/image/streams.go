@@ -52,9 +52,7 @@ func modeOf(stream int) int {
 func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 	if isTerminal(f) {
 		device, err := unix.IoctlGetUint32(f.own, unix.TIOCGDEV)
-		if s.InJob() {
-			return false, errors.New("the terminal belongs to a login or to another job")
-		} else if err != nil || device != s.streams.Terminal {
+		if err != nil || device != s.streams.Terminal {
 			return false, cmp.Or(err, errForeignTerminal)
 		}
 		f.Kind, f.Values, f.Stream = KindTerminal, []uint64{uint64(device)}, uint32(s.streams.TerminalAt+1)

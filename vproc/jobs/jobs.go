@@ -25,6 +25,7 @@ type Process struct {
 	Guest      bool    // it has a surrogate on another node
 	ParentAway bool    // its parent is an intermediate surrogate
 
+	Devpts    uint64   // the device of its /dev/pts, which qualifies the numbers of terminals
 	Shares    []string // names for its pipes, connections, terminals and shared memory
 	Masters   []int32  // the terminals whose masters it has open
 	Terminals []int32  // the terminals that it has open
@@ -39,10 +40,10 @@ func Divide(all []Process, caller int32) []api.Job {
 	for i := range all {
 		byPID[all[i].PID] = &all[i]
 	}
-	owned := map[int32]bool{} // terminals
+	owned := map[terminal]bool{}
 	for _, p := range byPID {
-		for _, terminal := range p.Masters {
-			owned[terminal] = true
+		for _, device := range p.Masters {
+			owned[terminal{p.Devpts, device}] = true
 		}
 	}
 	omitCaller(byPID, caller)
@@ -81,6 +82,11 @@ func Divide(all []Process, caller int32) []api.Job {
 	return jobs
 }
 
+type terminal struct {
+	devpts uint64
+	device int32
+}
+
 // session is a session ID as a key of unionFind.
 type session int32
 
@@ -101,8 +107,8 @@ func omitCaller(byPID map[int32]*Process, caller int32) {
 
 // usesLogin reports whether a process depends on a terminal that no job provides, such as one of sshd or a console.
 // The terminal of a guest is that of its caller.
-func (p *Process) usesLogin(owned map[int32]bool) bool {
-	return p.Terminal != 0 && !owned[p.Terminal] && !p.Guest &&
+func (p *Process) usesLogin(owned map[terminal]bool) bool {
+	return p.Terminal != 0 && !owned[terminal{p.Devpts, p.Terminal}] && !p.Guest &&
 		(p.Session == p.PID || p.Group == p.Foreground || slices.Contains(p.Terminals, p.Terminal))
 }
 

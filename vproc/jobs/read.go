@@ -24,7 +24,10 @@ func Read(pid int32) (p Process, ok bool) {
 	}
 	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &p.UID) // the kernel has written it
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid))     // empty if it has exited
+	var pts unix.Stat_t
+	_ = unix.Stat(fmt.Sprintf("/proc/%d/root/dev/pts", pid), &pts) // then it has no pseudoterminals
+	p.Devpts = pts.Dev
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if it has exited
 	for _, fd := range fds {
 		p.readDescriptor(fd)
 	}
@@ -32,7 +35,6 @@ func Read(pid int32) (p Process, ok bool) {
 	return p, true
 }
 
-// readDescriptor never touches the file of a descriptor, whose server may be down.
 func (p *Process) readDescriptor(fd int) {
 	link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.PID, fd)) // empty if it was closed
 	switch number, isSlave := strings.CutPrefix(link, "/dev/pts/"); {
@@ -48,17 +50,25 @@ func (p *Process) readDescriptor(fd int) {
 	case link == "/dev/ptmx" || link == "/dev/pts/ptmx":
 		info, _ := proc.File(int(p.PID), "fdinfo/"+strconv.Itoa(fd))
 		p.Masters = append(p.Masters, p.addTerminal(string(proc.Field(info, "tty-index"))))
-	case isSlave:
+	case isSlave && !strings.HasSuffix(number, " (deleted)"):
 		p.Terminals = append(p.Terminals, p.addTerminal(number))
-	case link == "/dev/tty" || link == "/dev/console" || strings.HasPrefix(link, "/dev/tty"):
+	case link == "/dev/console" || strings.HasPrefix(link, "/dev/tty"):
 		p.Terminals = append(p.Terminals, p.Terminal)
+	case strings.HasPrefix(link, "/") && isFifo(p.PID, fd):
+		p.Shares = append(p.Shares, link)
 	}
+}
+
+func isFifo(pid int32, fd int) bool {
+	var x unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, fmt.Sprintf("/proc/%d/fd/%d", pid, fd), unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
+	return err == nil && x.Mode&unix.S_IFMT == unix.S_IFIFO
 }
 
 // addTerminal returns the device number of a pseudoterminal, as in proc_pid_stat(5).
 func (p *Process) addTerminal(number string) int32 {
 	n, _ := strconv.ParseUint(number, 10, 32) // the kernel has written it
-	p.Shares = append(p.Shares, "pts:"+number)
+	p.Shares = append(p.Shares, fmt.Sprint("pts:", p.Devpts, ":", number))
 	return int32(unix.Mkdev(ptsMajor, uint32(n)))
 }
 

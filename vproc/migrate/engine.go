@@ -37,6 +37,8 @@ type EngineConfig struct {
 	OutageWithin func(time.Duration) bool
 	// Context opens the mount namespace and root with a node's /dev; see rexec.DaemonConfig. It may be nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
+	// OwnPts is ctxnode.Spaces.OpenWithOwnPts. It may be nil.
+	OwnPts func() (ns, root int, err error)
 }
 
 // Engine performs migrations in rexecd, as both source and target.

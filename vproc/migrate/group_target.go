@@ -16,6 +16,7 @@ type targetGroup struct {
 	commons   *image.Commons
 	members   []*target // members and restoring are guarded by EngineConfig.Lock
 	restoring int
+	ownPts    *mounts        // for a job with its own /dev/pts; set by its first member
 	record    *keeper.Record // has commons while members return home; guarded by Commons.Save
 }
 
@@ -88,6 +89,7 @@ func (t *target) join(set []byte) (leave func()) {
 			delete(runner.groups, key)
 			c.record.Drop()
 			c.commons.Close()
+			c.ownPts.close()
 		}
 	}
 }

@@ -110,7 +110,7 @@ type JobProcess interface {
 	// FreeIDs ends those holds. After success, done must be called when the process runs or never will.
 	FreeIDs(ids []int32) (done func(), err error)
 	// CreateJob creates a placeholder for each member. end must be called like done, even after an error.
-	CreateJob(tree []*image.Child) (end func(), err error)
+	CreateJob(tree []*image.Child, terminals map[int32]image.ControllingPty) (end func(), err error)
 }
 
 // Outcome tells the target whether the source has committed. The answer can come from the migration stream, from a

@@ -1,6 +1,8 @@
 package migrate
 
 import (
+	"errors"
+	"fmt"
 	"io"
 
 	"golang.org/x/sys/unix"
@@ -34,13 +36,51 @@ func (t *target) restoreMember(in *image.Reader) error {
 	}
 	defer done()
 	if first {
-		end, err := t.cmd.CreateJob(dump.Job)
+		terminals, err := t.createPtys(dump.Ptys)
+		if err != nil {
+			return err
+		}
+		end, err := t.cmd.CreateJob(dump.Job, terminals)
 		defer end()
 		if err != nil {
 			return err
 		}
 	}
+	t.dump = dump
 	return t.restoreGuest(dump, in)
+}
+
+// createPtys creates the pseudoterminals of a job. If one of their numbers is in use, the job gets its own /dev/pts.
+func (t *target) createPtys(ptys []*image.Pty) (map[int32]image.ControllingPty, error) {
+	if len(ptys) == 0 {
+		return nil, nil
+	}
+	root, err := unix.Open("/", unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(root) }()
+	terminals, err := t.group.commons.CreatePtys(ptys, root)
+	if !errors.Is(err, image.ErrPtyInUse) || t.engine.c.OwnPts == nil {
+		return terminals, err
+	}
+	own := &mounts{}
+	if own.ns, own.root, err = t.engine.c.OwnPts(); err != nil {
+		return nil, fmt.Errorf("give the job its own /dev/pts: %w", err)
+	}
+	t.group.ownPts = own
+	return t.group.commons.CreatePtys(ptys, own.root)
+}
+
+// claimFifos follows the commit of a member of a job.
+func (t *target) claimFifos() {
+	if t.dump == nil {
+		return
+	}
+	if err := t.dump.ClaimFifos(t.engine.ctx); err != nil {
+		t.engine.log.Warn("other nodes cannot write to a FIFO of a migrated job until it opens that again",
+			"op", "migrate", "pid", t.pid, "err", err)
+	}
 }
 
 // stopAgain makes the copy of a stopped process stop before it runs. A SIGCONT that follows it cancels that.

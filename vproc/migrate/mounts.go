@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"errors"
 	"fmt"
 
 	"golang.org/x/sys/unix"
@@ -42,6 +43,22 @@ type mounts struct {
 	ns, root int
 }
 
+func (m *mounts) duplicate() (ns, root int, err error) {
+	if ns, err = unix.FcntlInt(uintptr(m.ns), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return -1, -1, err
+	}
+	if root, err = unix.FcntlInt(uintptr(m.root), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return -1, -1, errors.Join(err, unix.Close(ns))
+	}
+	return ns, root, nil
+}
+
+func (m *mounts) close() {
+	if m != nil && m.ns >= 0 {
+		_, _ = unix.Close(m.ns), unix.Close(m.root)
+	}
+}
+
 // openMounts calls Mounts in advance, for a frozen task. Prepare repeats a call that fails.
 func (t *target) openMounts(outline *image.Process) {
 	context := id.Node(outline.Context)
@@ -51,14 +68,15 @@ func (t *target) openMounts(outline *image.Process) {
 }
 
 func (t *target) closeMounts() {
-	if m := t.mounts; m != nil && m.ns >= 0 {
-		_, _ = unix.Close(m.ns), unix.Close(m.root)
-	}
+	t.mounts.close()
 	t.mounts = nil
 }
 
 // Mounts implements image.Move.
 func (t *target) Mounts(pid int, context id.Node) (ns, root int, err error) {
+	if t.group != nil && t.group.ownPts != nil {
+		return t.group.ownPts.duplicate()
+	}
 	if m := t.mounts; m != nil && m.context == context {
 		if m.ns >= 0 { // the caller closes them
 			t.mounts = nil

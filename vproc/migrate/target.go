@@ -47,6 +47,7 @@ type target struct {
 	guarded        func() bool // postcopy.Guarded for the task, once
 
 	request protocol.Request
+	dump    *image.Process // only for a member of a job
 	lacks   []uint32       // see Lacks
 	record  *keeper.Record // nil if the process cannot survive a crash yet
 	stored  storedMigration
@@ -135,6 +136,7 @@ func (t *target) serve(home id.Node, req *protocol.Request, outline *image.Proce
 	}
 	done()
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
+	t.claimFifos()
 	t.cmd.Serve(t.listening.Wait)
 	return false
 }
@@ -153,7 +155,7 @@ func (t *target) restore(outline *image.Process) error {
 	t.awaitEarlierGroup(in.Process.Set)
 	defer t.join(in.Process.Set)()
 	switch {
-	case in.Process.InJob() != t.request.Adopted:
+	case in.Process.InJob() != t.request.Adopted, t.request.Adopted && t.group == nil:
 		return resume.ErrFrame
 	case t.request.Adopted:
 		return t.restoreMember(in)

@@ -40,11 +40,14 @@ func (in *incoming) HoldsAny(ids []int32) bool { return in.runner.holders.holdsA
 
 func (in *incoming) FreeIDs(ids []int32) (done func(), err error) { return in.runner.holders.free(ids) }
 
-func (in *incoming) CreateJob(tree []*image.Child) (end func(), err error) {
+func (in *incoming) CreateJob(tree []*image.Child, terminals map[int32]image.ControllingPty) (end func(), err error) {
 	runner := in.runner
 	members := make([]standin.Member, len(tree))
 	for i, c := range tree {
 		members[i] = standin.Member{PID: c.Pid, Parent: c.Parent, Group: c.Group, Session: c.Session}
+		if t, has := terminals[c.Pid]; has {
+			members[i].Terminal = &standin.Terminal{FD: t.Slave, Foreground: t.Foreground}
+		}
 	}
 	ctx, cancel := context.WithTimeout(runner.ctx, idleTimeout)
 	defer cancel()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,7 +23,10 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	b := &jobBuilder{Maker: m, tasks: map[int32]*standin{}}
+	b := &jobBuilder{Maker: m, tasks: map[int32]*standin{}, terminals: map[int32]*Terminal{}}
+	for _, member := range members {
+		b.terminals[member.PID] = member.Terminal
+	}
 	if err = b.start(ctx); err != nil {
 		return err
 	}
@@ -37,8 +41,12 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	for _, member := range members {
 		s := b.tasks[member.PID]
 		s.member, s.mirror, s.parent = true, member.Parent != 1, member.Parent
+		if t := member.Terminal; t != nil && slices.ContainsFunc(members,
+			func(other Member) bool { return other.Group == t.Foreground }) {
+			err = errors.Join(err, m.foreground(s, t.Foreground))
+		}
 	}
-	return nil
+	return err
 }
 
 // EndJob ends the placeholders of a job that have not become processes.
@@ -55,7 +63,8 @@ func (m *Maker) EndJob(members []Member) {
 // jobBuilder performs the steps of a plan. Maker.mu must be held.
 type jobBuilder struct {
 	*Maker
-	tasks map[int32]*standin // by their PIDs in the plan
+	tasks     map[int32]*standin  // by their PIDs in the plan
+	terminals map[int32]*Terminal // by session
 }
 
 // start creates the seed, outside the cgroup of the guests.
@@ -88,6 +97,9 @@ func (b *jobBuilder) do(s step) (err error) {
 		}
 	case newSession:
 		err = b.enter(by, placeOfLeader(by.pid), 0)
+		if t := b.terminals[s.by]; t != nil && err == nil {
+			err = b.setTerminal(by, t.FD)
+		}
 	case joinGroup:
 		err = b.join(by, wish{group: s.pid})
 	case exit:

@@ -6,7 +6,16 @@ import (
 )
 
 // Member is a process of a job. Its Parent is 1 unless that is a member too.
-type Member struct{ PID, Parent, Group, Session int32 }
+type Member struct {
+	PID, Parent, Group, Session int32
+	Terminal                    *Terminal // only for the leader of a session
+}
+
+// Terminal is the controlling terminal of a session.
+type Terminal struct {
+	FD         int
+	Foreground int32 // a process group, which may no longer exist
+}
 
 // action is a kind of step.
 type action int

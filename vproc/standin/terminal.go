@@ -20,10 +20,15 @@ func (m *Maker) giveTerminal(leader *standin, f *os.File) error {
 	if device, err := pty.Device(f); err == nil && int(own.Terminal) == device { // another command has it
 		return nil
 	}
+	return m.setTerminal(leader, int(f.Fd()))
+}
+
+// setTerminal is giveTerminal for a session that has none.
+func (m *Maker) setTerminal(leader *standin, fd int) error {
 	sh := m.sheet()
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, 1<<32-1, 0)
 	sh.order(sys.Needed, unix.SYS_PIDFD_OPEN, uint64(os.Getpid()))
-	sh.order(sys.Needed, unix.SYS_PIDFD_GETFD, daemonFD, uint64(f.Fd()))
+	sh.order(sys.Needed, unix.SYS_PIDFD_GETFD, daemonFD, uint64(fd))
 	set := sh.order(0, unix.SYS_IOCTL, firstFD, unix.TIOCSCTTY, 0)
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, 1<<32-1, 0)
 	if err := m.carryOut(leader, sh); err != nil {
