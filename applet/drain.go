@@ -57,7 +57,8 @@ drain names everything that would still be lost with the node, and then fails. W
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.run(cmd, args[0], func(ctx context.Context, n id.Node) error {
 				if !r.dryRun {
-					if err := setState(ctx, env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause}); err != nil {
+					state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause}
+					if err := setState(ctx, env, state); err != nil {
 						return err
 					}
 				}

@@ -15,8 +15,8 @@ import (
 )
 
 // drainGroups migrates the process groups of a node, and returns how many stay. Those of other nodes go home, or else,
-// like its own, to the node with the least load. The caller's session stays. Unlike package drain, it works on a node of
-// any release, and leaves surrogates behind.
+// like its own, to the node with the least load. The caller's session stays. Unlike package drain, it works on a node
+// of any release, and leaves surrogates behind.
 func drainGroups(ctx context.Context, env *Env, node id.Node) (stay int, err error) {
 	if os.Geteuid() != 0 {
 		return stay, errors.New("only root may do that")

@@ -43,7 +43,7 @@ down are skipped; they read their file when they boot.`,
 			if err == nil && !force && slices.ContainsFunc(all, func(n *nodeConfig) bool {
 				return n.votes && n.pending()
 			}) {
-				err = canSpareVoter(s)
+				err = s.CanSpareVoter()
 			}
 			if err != nil {
 				return reportConfigs(cmd, env, all, fmt.Errorf("%s; no node was changed", message(err)))

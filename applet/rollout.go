@@ -44,17 +44,6 @@ type upgradee struct {
 
 func (n *upgradee) String() string { return fmt.Sprintf("%s (%d)", n.Name, n.Node) }
 
-// canSpareVoter returns an error if so many voters are down that restarting another one would lose the quorum.
-func canSpareVoter(s *api.ClusterStatus) error {
-	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n api.NodeInfo) bool { return !n.Votes() })
-	voters, away := len(all), slices.DeleteFunc(all, api.NodeInfo.Works)
-	if len(away) > 0 && 2*(len(away)+1) >= voters {
-		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or use --force",
-			away[0].Name, away[0].State)
-	}
-	return nil
-}
-
 // workingNodes resolves the arguments of --node, which must be up.
 func workingNodes(ctx context.Context, env *Env, s *api.ClusterStatus, named []string) (map[id.Node]bool, error) {
 	nodes := map[id.Node]bool{}
@@ -76,7 +65,7 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 	if err != nil {
 		return err
 	}
-	if err := canSpareVoter(s); err != nil && !r.force {
+	if err := s.CanSpareVoter(); err != nil && !r.force {
 		return err
 	}
 	only, err := workingNodes(ctx, r.env, s, named)

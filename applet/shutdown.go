@@ -49,17 +49,30 @@ func newEnd(e keeper.Ending, name, long string) func(*Env) *cobra.Command {
 func newReboot(env *Env) *cobra.Command {
 	var force, kexec bool
 	var kernel, initrd, line string
+	round := &rolling{env: env}
 	cmd := &cobra.Command{
-		Use: "reboot [-f] [-k | --kernel FILE [--initrd FILE] [--append TEXT]]",
+		Use: "reboot [-f] [-k | --kernel FILE [--initrd FILE] [--append TEXT] | --rolling]",
 		Long: "reboot shuts this machine down cleanly and restarts it." + endLong + `
 
 -k boots the kernel loaded by kexec(8), which skips the slow firmware startup.
 --kernel loads a kernel first. Without --append, the new kernel gets the command
-line of the running kernel.`,
+line of the running kernel.
+
+--rolling reboots all nodes, one at a time, and no job ends. For each node it checks
+the quorum, hands over the leadership, moves the jobs away like ssi drain, reboots,
+waits until the node is healthy, and brings the jobs back. A node uses kexec if a
+kernel is loaded on it. The leader carries out the round, so it survives this command.
+It stops at the first problem. With -f it goes on even if work would be lost.`,
 		Example: `  reboot
-  reboot --kernel /boot/vmlinuz-6.12 --initrd /boot/initrd.img-6.12`,
+  reboot --kernel /boot/vmlinuz-6.12 --initrd /boot/initrd.img-6.12
+  ssi reboot --rolling --dry-run
+  ssi reboot --rolling`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
+			case round.misused():
+				return Usagef("--node, --dry-run, --resume and --cancel require --rolling")
+			case round.on:
+				return round.run(cmd.Context(), force)
 			case kernel != "":
 				if err := boot.LoadKernel(kernel, initrd, line); err != nil {
 					return err
@@ -80,8 +93,8 @@ line of the running kernel.`,
 	f.StringVar(&kernel, "kernel", "", "load this kernel `FILE` and start it")
 	f.StringVar(&initrd, "initrd", "", "initramfs `FILE` for --kernel")
 	f.StringVar(&line, "append", "", "command line `TEXT` for --kernel")
-	exclusive(cmd, "kexec", "kernel")
-	return Manual(cmd, ExitPlain, "shutdown(1)", "clusternode_shutdown(1)")
+	round.addFlags(cmd)
+	return Manual(cmd, ExitPlain, "shutdown(1)", "clusternode_shutdown(1)", "ssi-drain(1)")
 }
 
 func newShutdownNow(env *Env) *cobra.Command {

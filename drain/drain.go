@@ -5,6 +5,8 @@
 // elsewhere, and has other nodes adopt whole jobs (package adoption). Whatever the last survey still lists would be
 // lost.
 //
+// Roller does that for one node after another, with a reboot in between.
+//
 // The package has no goroutines or locks. It must never report success unless a survey has found nothing to lose.
 package drain
 
@@ -31,6 +33,8 @@ const (
 	maxTargets = 4
 	// maxPasses limits a drain during which local users keep starting jobs.
 	maxPasses = 12
+	// refillPause precedes another attempt to bring jobs back. Their home may not have known that it is UP.
+	refillPause = 300 * time.Millisecond
 	// settleTime is how long exited processes and closed relays may stay in a survey.
 	settleTime = 2 * time.Second
 )
@@ -42,7 +46,8 @@ type Drainer struct {
 	// Moved is called after each migration.
 	Moved func(Move)
 
-	Caller id.PID // see api.SurveyParams
+	Caller id.PID    // see api.SurveyParams
+	Prefer []id.Node // these get jobs before the other nodes
 	DryRun bool
 	// Force migrates the jobs that cannot be adopted as ordinary processes. They survive the node, but lose whatever
 	// they still use there.
@@ -227,7 +232,11 @@ func (p *pass) targets(ctx context.Context, first id.Node) (nodes []id.Node, err
 		return l.Node == p.node || l.Error != "" || info.State != api.Up
 	})
 	for len(nodes) < maxTargets && len(loads.Loads) > 0 {
-		best, _ := loads.Best()
+		best, found := api.Loads{Loads: slices.DeleteFunc(slices.Clone(loads.Loads),
+			func(l api.Load) bool { return !slices.Contains(p.Prefer, l.Node) })}.Best()
+		if !found {
+			best, _ = loads.Best()
+		}
 		if slices.ContainsFunc(loads.Loads, func(l api.Load) bool { return l.Node == first }) {
 			best = first
 		}
@@ -273,7 +282,8 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 			}
 			failed := p.returnJobs(ctx, survey.Jobs, node)
 			elsewhere = slices.DeleteFunc(elsewhere, func(r Remnant) bool { return p.failures[r.Job.PID] != nil })
-			if elsewhere = append(elsewhere, p.result(api.Survey{Jobs: failed}).Jobs...); len(failed) == 0 {
+			if elsewhere = append(elsewhere, p.result(api.Survey{Jobs: failed}).Jobs...); len(failed) == 0 ||
+				retry.Pause(ctx, refillPause) != nil {
 				break
 			}
 		}

@@ -41,7 +41,8 @@ func (m *Move) Describe(dryRun bool) string {
 // Describe returns a sentence for each thing that would end with the node.
 func (r *Result) Describe(node id.Node) (lines []string) {
 	for _, job := range r.Logins {
-		lines = append(lines, fmt.Sprintf("The login of user %d (process %d) ends with node %d.", job.UID, job.PID, node))
+		lines = append(lines,
+			fmt.Sprintf("The login of user %d (process %d) ends with node %d.", job.UID, job.PID, node))
 	}
 	for _, left := range r.Jobs {
 		lines = append(lines, fmt.Sprintf("%s depends on node %d: %s", Name(left.Job), node, left.Reason))

@@ -201,6 +201,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		orders.Run(ctx)
 		return nil
 	}})
+	a.addRollingReboot(local)
 	upgrades := a.addUpgrade(local)
 	view := a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who},
 		self, local)

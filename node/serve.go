@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ssi/cluster"
+	"ssi/init/boot"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/vproc/spawn"
@@ -142,14 +143,16 @@ func (a *assembly) restartSpawn() error {
 
 // end has PID 1 end this machine; PID 1 asks this process to leave once the users'
 // processes have ended.
-func (n *role) end(action, cause string) {
+func (n *role) end(action, cause string, kexec bool) {
 	n.log.Warn("shutting down", "action", action, "cause", cause)
 	ending := keeper.PowerOff
 	switch action {
 	case api.ActionHalt:
 		ending = keeper.Halt
 	case api.ActionReboot:
-		ending = keeper.Reboot
+		if ending = keeper.Reboot; kexec && n.machine != nil && boot.KernelLoaded() {
+			ending = keeper.Kexec
+		}
 	}
 	if err := n.keep.Shutdown(ending); err != nil {
 		n.log.Error("cannot shut down the machine", "err", err)

@@ -19,6 +19,7 @@ const (
 	logLines    = "200"
 	queryTime   = 12 * time.Second // less than the page waits
 	serviceTime = 5 * time.Minute
+	drainTime   = time.Hour
 )
 
 // A target selects a service, a node, or both.
@@ -42,6 +43,8 @@ func (t target) command(action string) (argv []string) {
 		return []string{"systemctl", "restart", t.Service + ".service"}
 	case action == "move" && both:
 		return []string{"/sbin/ssi", "service", "move", t.Service, t.Node.String()}
+	case (action == "drain" || action == "undrain") && t.Node != 0 && t.Service == "":
+		return []string{"/sbin/ssi", action, t.Node.String()}
 	case action == "logs":
 		argv = []string{"/sbin/ssi", "journal", "--lines", logLines}
 		if t.Service != "" {
@@ -73,8 +76,11 @@ func (h *handler) command(w http.ResponseWriter, r *http.Request, s session) {
 		return
 	}
 	on, limit := t.Node, serviceTime
-	if action == "logs" {
+	switch action {
+	case "logs":
 		on, limit = 0, queryTime
+	case "drain", "undrain":
+		on, limit = 0, drainTime // a drained node runs no commands
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), limit) // even if the page is closed
 	defer cancel()

@@ -134,6 +134,10 @@ func TestWhoMay(t *testing.T) {
 	if got := ask(200, "POST /api/command/restart", root, `{"service":"a","node":2,"all":true}`).Output; got != everywhere {
 		t.Errorf("a restart of all instances ran %s", got)
 	}
+	if got := ask(200, "POST /api/command/drain", root, `{"node":2}`).Output; got != "0 [/sbin/ssi drain 2]" {
+		t.Errorf("a drain ran %s", got)
+	}
+	ask(400, "POST /api/command/undrain", root, service)
 	ask(400, "POST /api/command/stop", root, service)
 	ask(400, "POST /api/command/restart", root, `{"node":2}`)
 	ask(401, "GET /metrics", root, "")

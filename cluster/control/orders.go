@@ -19,6 +19,7 @@ type order struct {
 	Action  string         `json:"action"`
 	At      time.Time      `json:"at,omitzero"` // by the clock of the node it is meant for; zero: at once
 	Message string         `json:"message,omitempty"`
+	Kexec   bool           `json:"kexec,omitempty"`
 	Life    id.Incarnation `json:"life"` // of the node it is meant for
 }
 
@@ -39,7 +40,7 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 			api.MaxShutdownDelay)
 	}
 	at := time.Now().Add(p.Delay)
-	o := order{Action: p.Action, Message: p.Message, Life: node.Incarnation}
+	o := order{Action: p.Action, Message: p.Message, Kexec: p.Kexec, Life: node.Incarnation}
 	if p.Delay > 0 {
 		o.At = at.Add(c.Cluster.ClockOffsets(ctx)[p.Node])
 	}
@@ -98,7 +99,7 @@ type Orders struct {
 	Cluster *cluster.Cluster
 	Log     *slog.Logger
 	// End ends this machine in order, as the action says; it is called once.
-	End func(action, cause string)
+	End func(action, cause string, kexec bool)
 }
 
 // maxWait is how long Run waits without looking at the clock, which somebody may
@@ -119,12 +120,12 @@ func (o *Orders) Run(ctx context.Context) {
 		wait := maxWait
 		if ord, ok := o.pending(); ok {
 			if wait = min(wait, time.Until(ord.At)); wait <= 0 {
-				o.End(ord.Action, cause(ord))
+				o.End(ord.Action, cause(ord), ord.Kexec)
 				return
 			}
 		} else if node := view.Get(o.Cluster.Self()); node.State == member.GoingDown &&
 			node.Incarnation == o.Cluster.Incarnation() && !o.Cluster.Leaving() {
-			o.End(api.ActionPowerOff, node.Cause)
+			o.End(api.ActionPowerOff, node.Cause, false)
 			return
 		}
 		timer.Reset(wait)

@@ -155,7 +155,8 @@ func (c *Core) candidates() (all []candidate, gone []uint64) {
 	}
 	for _, n := range c.View().Nodes {
 		heard, ok := l.heard[n.Node]
-		if n.State == member.Up && !seen[n.Node] && !l.full[n.Node] && ok && c.now-heard < c.t.NodeLease {
+		works := n.State == member.Up || n.State == member.Shutdown // a drained node takes no jobs, but it can vote
+		if works && !seen[n.Node] && !l.full[n.Node] && ok && c.now-heard < c.t.NodeLease {
 			all = append(all, candidate{node: n})
 		}
 	}

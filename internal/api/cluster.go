@@ -1,6 +1,8 @@
 package api
 
 import (
+	"fmt"
+	"slices"
 	"time"
 
 	"ssi/internal/id"
@@ -40,6 +42,9 @@ const (
 func States() []State {
 	return []State{NeverUp, ComingUp, Up, Shutdown, GoingDown, KCleanup, UCleanup, Down}
 }
+
+// CauseReady is the cause of the transition to Up that ends a boot.
+const CauseReady = "ready"
 
 // Role is what a node does for the consensus.
 type Role string
@@ -124,6 +129,17 @@ type ClusterStatus struct {
 	Booting []MachineInfo `json:"booting,omitempty"` // machines that are about to become nodes
 
 	Nodes []NodeInfo `json:"nodes"` // by number; without the numbers never used
+}
+
+// CanSpareVoter returns an error if so many voters are down that restarting another one would lose the quorum.
+func (s *ClusterStatus) CanSpareVoter() error {
+	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n NodeInfo) bool { return !n.Votes() })
+	voters, away := len(all), slices.DeleteFunc(all, NodeInfo.Works)
+	if len(away) > 0 && 2*(len(away)+1) >= voters {
+		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or use --force",
+			away[0].Name, away[0].State)
+	}
+	return nil
 }
 
 // LocalTime is the source of a clock that is the reference of the cluster itself.
@@ -228,6 +244,9 @@ const (
 
 // ShutdownParams asks a node to leave the cluster in order and to stop.
 type ShutdownParams struct {
+	// Kexec makes a reboot start the kernel that kexec(8) has loaded on the node, if there is one.
+	Kexec bool `json:"kexec,omitempty"`
+
 	Node    id.Node       `json:"node,omitempty"` // 0: the node that is asked
 	Action  string        `json:"action"`
 	Delay   time.Duration `json:"delay_ns,omitempty"` // the node is in SHUTDOWN until then; at most MaxShutdownDelay

@@ -49,3 +49,66 @@ type MigrateFrom struct {
 	Node id.Node `json:"node"`
 	MigrateProcess
 }
+
+const (
+	// MethodRound starts, changes or returns the rolling reboot: RoundParams → Round; root.
+	MethodRound = "ssi.drain.Round"
+	// KeyRound is the registry key of the current or last Round.
+	KeyRound = "/sys/reboot"
+)
+
+// The actions of RoundParams. Without one, the round is only returned.
+const (
+	RoundStart  = "start"
+	RoundResume = "resume"
+	RoundCancel = "cancel"
+)
+
+// RoundParams is a request concerning the rolling reboot.
+type RoundParams struct {
+	Action string    `json:"action,omitempty"`
+	Nodes  []id.Node `json:"nodes,omitempty"`  // for RoundStart, in order
+	Force  bool      `json:"force,omitempty"`  // go on even if work or the quorum would be lost
+	Caller id.PID    `json:"caller,omitempty"` // see SurveyParams
+}
+
+// Round is the state of a rolling reboot. The leader carries it out, so it survives the reboot of any node.
+type Round struct {
+	Nodes     []id.Node  `json:"nodes"`
+	Done      int        `json:"done"`                // how many of them are finished
+	Phase     RoundPhase `json:"phase,omitempty"`     // of the next one
+	Stopped   string     `json:"stopped,omitempty"`   // why it waits for RoundResume or RoundCancel
+	Cancelled bool       `json:"cancelled,omitempty"` // Nodes then has only the finished ones
+	Force     bool       `json:"force,omitempty"`
+	Caller    id.PID     `json:"caller,omitempty"`
+
+	Log     []string `json:"log,omitempty"`     // the latest sentences about its progress
+	Omitted int      `json:"omitted,omitempty"` // the number of earlier ones
+
+	Before RoundBaseline `json:"before"`
+}
+
+// RoundBaseline is what was true before the next node of a Round was drained.
+type RoundBaseline struct {
+	Life     id.Incarnation `json:"life,string"`
+	Drained  bool           `json:"drained,omitempty"`
+	Voters   int            `json:"voters"`
+	Problems []string       `json:"problems,omitempty"` // the names of the node's subsystems that had one
+}
+
+// RoundPhase is a step in the reboot of one node.
+type RoundPhase string
+
+// The phases, in order.
+const (
+	PhaseCheck  RoundPhase = ""
+	PhaseDrain  RoundPhase = "drain"
+	PhaseReboot RoundPhase = "reboot"
+	PhaseRefill RoundPhase = "refill"
+)
+
+// Finished reports whether no node is left.
+func (r *Round) Finished() bool { return r.Done >= len(r.Nodes) }
+
+// Active reports whether the leader is working on the round.
+func (r *Round) Active() bool { return !r.Finished() && r.Stopped == "" }

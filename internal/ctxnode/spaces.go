@@ -44,7 +44,8 @@ func (s *Spaces) OpenWithOwnPts() (ns, root int, err error) {
 	return s.open(func(plain *os.Root) (_ *os.File, err error) {
 		space, err = copyView(plain, func(name string) error {
 			const options = "newinstance,ptmxmode=0666,mode=0620,gid=5" // as on Debian
-			return os.NewSyscallError("mount", unix.Mount(name, ptsDir, "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options))
+			err := unix.Mount(name, ptsDir, "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options)
+			return os.NewSyscallError("mount", err)
 		})
 		return space, err
 	})

@@ -174,3 +174,13 @@ func Owner(fd int) int {
 	}
 	return int(owner.pid)
 }
+
+// OpenPtySlave opens the slave of a pseudoterminal without using its name. It never becomes the controlling terminal.
+func OpenPtySlave(master, flags int) (int, error) {
+	fd, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER,
+		uintptr(flags|unix.O_NOCTTY|unix.O_CLOEXEC))
+	if e != 0 {
+		return -1, e
+	}
+	return int(fd), nil
+}

@@ -61,7 +61,7 @@ func (s *Snapshot) takePty(master int) error {
 	if err != nil {
 		return err
 	}
-	slave, err := openSlave(master, unix.O_RDWR|unix.O_NONBLOCK)
+	slave, err := sys.OpenPtySlave(master, unix.O_RDWR|unix.O_NONBLOCK)
 	if err != nil {
 		return fmt.Errorf("open its slave: %w", err)
 	}
@@ -90,15 +90,6 @@ func (s *Snapshot) takePty(master int) error {
 	}
 	s.set.ptys[number], s.Ptys = ownPty{p, st.Dev}, append(s.Ptys, p)
 	return p.takeState(master, slave)
-}
-
-func openSlave(master, flags int) (int, error) {
-	fd, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(master), unix.TIOCGPTPEER,
-		uintptr(flags|unix.O_NOCTTY|unix.O_CLOEXEC))
-	if e != 0 {
-		return -1, e
-	}
-	return int(fd), nil
 }
 
 // takeJobTerminal describes a file of a job if it is a terminal.
@@ -140,12 +131,12 @@ func reopenMaster(r *Restorer, f *File) (int, error) {
 	return fd, err
 }
 
-func reopenSlave(r *Restorer, f *File) (int, error) {
+func resys.OpenPtySlave(r *Restorer, f *File) (int, error) {
 	master, err := r.common(CommonKey{Pty: true, Number: uint32(f.Values[0])})
 	if err != nil {
 		return -1, err
 	}
-	return r.keep(openSlave(master, int(f.Flags)))
+	return r.keep(sys.OpenPtySlave(master, int(f.Flags)))
 }
 
 func reopenHungUp(r *Restorer, f *File) (int, error) {
@@ -154,7 +145,7 @@ func reopenHungUp(r *Restorer, f *File) (int, error) {
 		return -1, err
 	}
 	defer func() { _ = unix.Close(master) }() // which hangs up
-	return r.keep(openSlave(master, int(f.Flags)))
+	return r.keep(sys.OpenPtySlave(master, int(f.Flags)))
 }
 
 // openMaster creates an unlocked pseudoterminal in the /dev/pts below a root directory.
@@ -188,7 +179,8 @@ func (c *Commons) CreatePtys(ptys []*Pty, root int) (bySession map[int32]Control
 			_ = unix.Close(fd)
 		}
 	}()
-	for _, p := range slices.SortedFunc(slices.Values(ptys), func(a, b *Pty) int { return cmp.Compare(a.Number, b.Number) }) {
+	byNumber := func(a, b *Pty) int { return cmp.Compare(a.Number, b.Number) }
+	for _, p := range slices.SortedFunc(slices.Values(ptys), byNumber) {
 		// The kernel allocates the lowest free number.
 		for _, found := masters[p.Number]; !found; _, found = masters[p.Number] {
 			fd, err := openMaster(root)
@@ -217,7 +209,7 @@ func (c *Commons) CreatePtys(ptys []*Pty, root int) (bySession map[int32]Control
 
 // restorePty keeps a master and its slave until Close, and returns the slave.
 func (c *Commons) restorePty(p *Pty, master int) (int, error) {
-	slave, err := openSlave(master, unix.O_RDWR|unix.O_NONBLOCK)
+	slave, err := sys.OpenPtySlave(master, unix.O_RDWR|unix.O_NONBLOCK)
 	if err != nil {
 		return -1, err
 	}

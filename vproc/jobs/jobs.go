@@ -112,9 +112,10 @@ func (p *Process) usesLogin(owned map[terminal]bool) bool {
 		(p.Session == p.PID || p.Group == p.Foreground || slices.Contains(p.Terminals, p.Terminal))
 }
 
+// isShell reports whether the end of a process loses no work. That includes `ssi reboot --rolling`.
 func (p *Process) isShell() bool {
 	return p.Away == 0 && slices.Contains([]string{"login", "su", "sudo", "sh", "dash", "bash", "bash-ll", "zsh",
-		"ksh", "csh", "tcsh", "fish"}, p.Name)
+		"ksh", "csh", "tcsh", "fish", "ssi"}, p.Name)
 }
 
 func kindOf(members []*Process) api.JobKind {

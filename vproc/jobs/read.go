@@ -61,7 +61,8 @@ func (p *Process) readDescriptor(fd int) {
 
 func isFifo(pid int32, fd int) bool {
 	var x unix.Statx_t
-	err := unix.Statx(unix.AT_FDCWD, fmt.Sprintf("/proc/%d/fd/%d", pid, fd), unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
+	path := fmt.Sprintf("/proc/%d/fd/%d", pid, fd)
+	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
 	return err == nil && x.Mode&unix.S_IFMT == unix.S_IFIFO
 }
 

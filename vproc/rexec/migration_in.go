@@ -136,7 +136,8 @@ func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	in.journal.Drop()
 	needed := in.intermediate != nil ||
 		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
-	if needed && !in.req.Adopted && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
+	if needed && !in.req.Adopted &&
+		runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
 		_ = in.p.pidfd.Close()
 		in.p, in.intermediate = nil, nil
 		return

@@ -99,7 +99,8 @@ func (s *Server) Served(ctx context.Context) (what []string, err error) {
 	return what, err
 }
 
-// askRexecd sends a request unless that is nil, and reads the reply. It does nothing if rexecd is of an earlier release.
+// askRexecd sends a request unless that is nil, and reads the reply. It does nothing if rexecd is of an earlier
+// release.
 func (s *Server) askRexecd(ctx context.Context, connType byte, request, reply any) error {
 	if current, err := s.AcceptsDirect(); err != nil || !current {
 		return err

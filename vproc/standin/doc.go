@@ -24,8 +24,8 @@
 // If the session already has surrogates or real processes on this node, one of its surrogates creates the first
 // placeholder (graft.go).
 //
-// A job that this node adopts is built from placeholders as a whole (job.go). Maker.Reserve holds an ID that an adopted
-// process uses on another node.
+// A job that this node adopts is built from placeholders as a whole (job.go). Maker.Reserve holds an ID that an
+// adopted process uses on another node.
 //
 // One goroutine reads reports and one terminates unused placeholders; Close waits for both. Maker.mu is held while
 // placeholders execute a few batches of requests, each limited to orderTime. ended.mu is a leaf lock, so reporting an

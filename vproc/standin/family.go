@@ -83,7 +83,8 @@ func (m *Maker) ensureMirror(c proc.Place, parent *standin) (err error) {
 func (m *Maker) endOrphans(p proc.Place) {
 	var ended []int32
 	for pid, s := range m.all {
-		if s.mirror && !s.member && (s.session == p.Session || s.parent == p.PID || pid == p.PID) && !isChild(pid, s.parent) {
+		if s.mirror && !s.member && (s.session == p.Session || s.parent == p.PID || pid == p.PID) &&
+			!isChild(pid, s.parent) {
 			m.end(s)
 			ended = append(ended, pid)
 		}

@@ -21,8 +21,12 @@ func (m *Maker) Reserve(ctx context.Context, pid int32) error {
 	} else if m.closed {
 		return errors.New("the daemon is stopping")
 	}
+	had := m.living(m.root) != nil
 	if err := m.ensureRoot(ctx); err != nil {
 		return err
+	} else if !had {
+		// A booting node may not have its root file system yet. Later placeholders must not inherit the present one.
+		defer m.end(m.all[m.root])
 	}
 	s, err := m.ensure(pid, m.all[m.root], wish{group: pid, session: pid, parent: 1})
 	if err == nil {

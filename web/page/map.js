@@ -1,5 +1,6 @@
 // The nodes, with their processes as dots that can be dragged.
 import { h } from "./lib/preact.js";
+import { drainButton } from "./drain.js";
 import { logsButton } from "./logs.js";
 import {
   bar, bytes, cardOf, count, diskName, hint, processesOf, rootServer, section, takes, tone, usedShare,
@@ -26,7 +27,7 @@ function node(view, m) {
   return h("article", { key: m.node, class: `box node ${colour}`, "aria-label": m.name, "data-target": target },
     h("div", { class: "row" },
       h("h3", null, m.name), h("span", { class: "hint" }, `#${m.node}`), h("b", { class: "state" }, state),
-      m.role !== "witness" && logsButton(view, m.name, { node: m.node })),
+      m.role !== "witness" && [logsButton(view, m.name, { node: m.node }), drainButton(view, m)]),
     h("p", { class: "row" },
       duties(view.feed, m).map((duty) => h("span", { class: "duty" }, duty)),
       h("span", { class: "hint" }, [m.role, m.addr, version].filter(Boolean).join(" · "))),
