@@ -46,8 +46,8 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	}
 	user, group := usock.PeerOf(f.own)
 	f.Values = []uint64{f.stat.Ino, uint64(kind), peer, shut, uint64(user), uint64(group)}
-	f.Options = socket.Options(f.own)
-	if err := sharedWith(s.sharer(f)); err != nil || peer == unconnected {
+	f.Options, err = socket.Options(f.own)
+	if err := cmp.Or(sharedWith(s.sharer(f)), err); err != nil || peer == unconnected {
 		return err
 	}
 	if f.carries() { // findPassed has looked

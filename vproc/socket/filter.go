@@ -1,12 +1,21 @@
 package socket
 
 import (
+	"bytes"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
 )
+
+// A socket has one filter. Deafen and TurnAway put their instructions, followed by a marker, before the program's own.
+// The socket thus keeps the program's filter, even if the daemon crashes.
+
+const instructionSize = 8
 
 // Attach gives a socket a filter: SO_ATTACH_FILTER of socket(7).
 func Attach(fd int, program ...unix.SockFilter) error {
@@ -14,26 +23,112 @@ func Attach(fd int, program ...unix.SockFilter) error {
 		&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
 }
 
-// Deafen has a socket drop all packets without an answer. It keeps its port, and the kernel resets nothing.
-func Deafen(fd int) error { return Attach(fd, unix.SockFilter{Code: unix.BPF_RET}) }
-
-// noSyn is a filter that drops what opens a connection.
-func noSyn() []unix.SockFilter {
-	const flagsAt, syn, ack = 13, 0x02, 0x10
-	return []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsAt},
-		{Code: unix.BPF_ALU | unix.BPF_AND, K: syn | ack},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: syn, Jf: 1},
-		{Code: unix.BPF_RET},
-		{Code: unix.BPF_RET, K: ^uint32(0)},
+func attachEncoded(fd int, filter []byte) error {
+	program := make([]unix.SockFilter, len(filter)/instructionSize)
+	if _, err := binary.Decode(filter, binary.NativeEndian, program); err != nil || len(program) == 0 {
+		return errors.New("the socket filter is damaged")
 	}
+	return Attach(fd, program...)
 }
 
-// TurnAway has a listener take no new connections; those that have begun are completed, and inherit the filter.
-func TurnAway(fd int) error { return Attach(fd, noSyn()...) }
+func detachFilter(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) } // if it has one
 
-// Hear ends both.
-func Hear(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) } // unless it has none
+func encode(program ...unix.SockFilter) (filter []byte) {
+	for _, i := range program {
+		filter = append(binary.NativeEndian.AppendUint16(filter, i.Code), i.Jt, i.Jf)
+		filter = binary.NativeEndian.AppendUint32(filter, i.K)
+	}
+	return filter
+}
+
+func dropAll() []byte { return encode(unix.SockFilter{Code: unix.BPF_RET}) }
+
+func acceptAll() []byte { return encode(unix.SockFilter{Code: unix.BPF_RET, K: ^uint32(0)}) }
+
+// dropSyn drops what opens a connection, and otherwise continues with the next instruction.
+func dropSyn() []byte {
+	const flagsAt, syn, ack = 13, 0x02, 0x10
+	return encode(
+		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsAt},
+		unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND, K: syn | ack},
+		unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: syn, Jf: 1},
+		unix.SockFilter{Code: unix.BPF_RET})
+}
+
+// marker leaves the accumulator at 0, as a filter expects.
+func marker() []byte {
+	return encode(unix.SockFilter{Code: unix.BPF_LD | unix.BPF_IMM, K: 0x73736921},
+		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_IMM})
+}
+
+// readFilter returns the encoded instructions of a socket's filter, if it has one.
+func readFilter(fd int) ([]byte, error) {
+	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, nil)
+	filter := make([]byte, n*instructionSize)
+	if n > 0 {
+		n, err = sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, filter[:n]) // counts instructions
+	}
+	if errors.Is(err, unix.EACCES) {
+		return nil, errors.New("the socket has an eBPF filter")
+	} else if err != nil {
+		return nil, fmt.Errorf("read the socket filter: %w", err)
+	}
+	return filter[:n*instructionSize], nil
+}
+
+// withoutPrefix removes what Deafen or TurnAway has added to a filter.
+func withoutPrefix(filter []byte) []byte {
+	if len(filter) == 0 || bytes.Equal(filter, dropAll()) || bytes.Equal(filter, append(dropSyn(), acceptAll()...)) {
+		return nil
+	}
+	for _, prefix := range [][]byte{dropAll(), dropSyn()} {
+		if own, found := bytes.CutPrefix(filter, append(prefix, marker()...)); found {
+			return own
+		}
+	}
+	return filter
+}
+
+// programFilter returns the filter that the program has attached, if any.
+func programFilter(fd int, tcp bool) ([]byte, error) {
+	filter, err := readFilter(fd)
+	switch {
+	case err != nil || !tcp || len(filter) == 0:
+		return filter, err
+	case bytes.Equal(filter, dropAll()): // Hear would remove it
+		return nil, errors.New("the socket has a filter that drops all packets")
+	}
+	return withoutPrefix(filter), nil
+}
+
+// prefixFilter makes a socket run prefix before the program's filter, or bare if there is none.
+func prefixFilter(fd int, prefix, bare []byte) error {
+	filter, err := readFilter(fd)
+	if err != nil {
+		return err
+	} else if own := withoutPrefix(filter); len(own) > 0 {
+		return attachEncoded(fd, slices.Concat(prefix, marker(), own))
+	}
+	return attachEncoded(fd, bare)
+}
+
+// Deafen has a socket drop all packets without an answer. It keeps its port, and the kernel resets nothing.
+func Deafen(fd int) error { return prefixFilter(fd, dropAll(), dropAll()) }
+
+// TurnAway has a listener take no new connections; those that have begun are completed, and inherit the filter.
+func TurnAway(fd int) error { return prefixFilter(fd, dropSyn(), append(dropSyn(), acceptAll()...)) }
+
+// Hear undoes Deafen and TurnAway on a TCP socket.
+func Hear(fd int) {
+	filter, _ := readFilter(fd) // else it is the program's
+	switch own := withoutPrefix(filter); len(own) {
+	case len(filter):
+	case 0:
+		detachFilter(fd)
+	default:
+		_ = attachEncoded(fd, own) // it is shorter than the filter that it replaces
+	}
+}
 
 // Revive undoes what a move that was cut short has done to a socket of TCP, and leaves other files alone. Its program
 // may run. A window that Describe has shut opens with the next segment of the peer, or by the probes of RFC 9293.
@@ -42,24 +137,7 @@ func Revive(fd int) {
 	if err != nil {
 		return
 	}
-	var only [8]byte // one instruction
-	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, only[:1])
-	if deaf := err == nil && n == 1 && only == [8]byte{unix.BPF_RET}; !deaf && unfiltered(fd) != nil {
-		return
-	}
 	if Hear(fd); repairs != 0 {
 		_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF)
 	}
-}
-
-// unfiltered fails if a socket has a filter of its program.
-func unfiltered(fd int) error {
-	const size = 8 // of an instruction; the length of this option counts those
-	ours := noSyn()
-	text := make([]byte, size*len(ours))
-	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, text[:len(ours)])
-	if err != nil || n != 0 && (n != len(ours) || text[4] != byte(ours[0].K) || text[size+4] != byte(ours[1].K)) {
-		return errors.New("the socket has a filter")
-	}
-	return nil
 }

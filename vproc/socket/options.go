@@ -2,8 +2,11 @@ package socket
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"iter"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -11,49 +14,66 @@ import (
 	"ssi/internal/sys"
 )
 
-// optionNames are those that a socket takes along, by level and in the order in which they are set.
-var optionNames = [...]struct {
-	level int
-	names []int
-}{
-	{unix.SOL_IP, []int{unix.IP_TOS, unix.IP_PKTINFO, unix.IP_RECVERR, unix.IP_RECVTOS, unix.IP_RECVTTL,
-		unix.IP_RECVORIGDSTADDR, unix.IP_MTU_DISCOVER, unix.IP_TTL, unix.IP_MULTICAST_TTL, unix.IP_MULTICAST_LOOP,
-		unix.IP_FREEBIND, unix.IP_TRANSPARENT}},
-	{unix.SOL_IPV6, []int{unix.IPV6_V6ONLY, unix.IPV6_TCLASS, unix.IPV6_RECVPKTINFO, unix.IPV6_RECVERR,
-		unix.IPV6_RECVTCLASS, unix.IPV6_RECVHOPLIMIT, unix.IPV6_MTU_DISCOVER, unix.IPV6_UNICAST_HOPS}},
-	{unix.SOL_TCP, []int{unix.TCP_NODELAY, unix.TCP_CORK, unix.TCP_KEEPIDLE, unix.TCP_KEEPINTVL, unix.TCP_KEEPCNT,
-		unix.TCP_USER_TIMEOUT, unix.TCP_DEFER_ACCEPT, unix.TCP_NOTSENT_LOWAT, unix.TCP_LINGER2, unix.TCP_INQ,
-		unix.TCP_CONGESTION}},
-	{unix.SOL_SOCKET, []int{unix.SO_REUSEADDR, unix.SO_REUSEPORT, unix.SO_KEEPALIVE, unix.SO_BROADCAST, unix.SO_LINGER,
-		unix.SO_OOBINLINE, unix.SO_PRIORITY, unix.SO_RCVLOWAT, unix.SO_RCVTIMEO, unix.SO_SNDTIMEO, unix.SO_TIMESTAMP,
-		unix.SO_TIMESTAMPNS, unix.SO_PASSCRED, unix.SO_PEEK_OFF, unix.SO_ZEROCOPY, unix.SO_SNDBUF, unix.SO_RCVBUF,
-		unix.SO_BUF_LOCK}},
-}
-
-// valueSize is the bytes of the longest of them.
+// valueSize is the size in bytes of the longest value that is carried, other than a filter.
 const valueSize = 16
 
-// Options is those that a socket of any family has.
-func Options(fd int) (all []*Option) {
-	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
-	family, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
-	for _, l := range optionNames {
-		if l.level != unix.SOL_SOCKET && family == unix.AF_UNIX ||
-			l.level == unix.SOL_IPV6 && family != unix.AF_INET6 ||
-			l.level == unix.SOL_TCP && kind != unix.SOCK_STREAM {
-			continue
+// Options returns the options of a Unix, TCP or UDP socket. It omits most of those that have their usual value. It
+// fails if the socket has an option that cannot be restored.
+func Options(fd int) ([]*Option, error) {
+	family, class, err := classify(fd)
+	if err != nil {
+		return nil, err
+	}
+	return optionsOf(fd, family, class)
+}
+
+func classify(fd int) (family int, c class, err error) {
+	if family, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); family == unix.AF_UNIX {
+		return family, classUnix, err
+	}
+	if kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE); kind == unix.SOCK_DGRAM {
+		return family, classUDP, err
+	}
+	if _, unconnected := unix.Getpeername(fd); unconnected != nil {
+		return family, classIdle, err
+	}
+	return family, classConnection, err
+}
+
+func optionsOf(fd, family int, c class) (all []*Option, err error) {
+	filter, err := programFilter(fd, c&classTCP != 0)
+	if err != nil {
+		return nil, err
+	} else if len(filter) > 0 {
+		all = append(all, &Option{Level: unix.SOL_SOCKET, Name: filterOption, Value: filter})
+	}
+	for g, o := range readOptions(fd, family, c) {
+		if g.refusal != "" {
+			return nil, errors.New("the socket " + g.refusal)
 		}
-		for _, name := range l.names {
-			if kind == unix.SOCK_STREAM && l.level == unix.SOL_IP && name == unix.IP_MULTICAST_TTL {
-				continue // it tells one, and takes none
+		all = append(all, o)
+	}
+	return all, nil
+}
+
+// readOptions yields the options that must be described or refused.
+func readOptions(fd, family int, c class) iter.Seq2[*optionGroup, *Option] {
+	return func(yield func(*optionGroup, *Option) bool) {
+		value := make([]byte, valueSize)
+		for i := range optionTable {
+			g := &optionTable[i]
+			if g.class&c == 0 || g.level == unix.SOL_IPV6 && family != unix.AF_INET6 {
+				continue
 			}
-			value := make([]byte, valueSize)
-			if n, err := sys.Getsockopt(fd, l.level, name, value); err == nil {
-				all = append(all, &Option{Level: int32(l.level), Name: int32(name), Value: value[:n]})
+			for _, name := range g.names {
+				n, err := sys.Getsockopt(fd, g.level, name, value) // fails if the kernel lacks the option
+				if err == nil && (g.always || !g.isUsual(value[:n])) &&
+					!yield(g, &Option{Level: int32(g.level), Name: int32(name), Value: slices.Clone(value[:n])}) {
+					return
+				}
 			}
 		}
 	}
-	return all
 }
 
 // OmitDefaults removes the options of a connection that Make and Start need not look at. defaults is the Options of a
@@ -63,9 +83,8 @@ func (s *State) OmitDefaults(defaults []*Option) {
 		return
 	}
 	s.Options = slices.DeleteFunc(s.Options, func(o *Option) bool {
-		return !o.volatile() && slices.ContainsFunc(defaults, func(d *Option) bool {
-			return d.Level == o.Level && d.Name == o.Name && bytes.Equal(d.Value, o.Value)
-		})
+		d := find(defaults, int(o.Level), int(o.Name))
+		return d != nil && !o.volatile() && bytes.Equal(d.Value, o.Value)
 	})
 }
 
@@ -83,47 +102,77 @@ func (o *Option) volatile() bool {
 	return o.is(unix.SOL_IP, unix.IP_FREEBIND)
 }
 
-// SetOptions sets those that a socket does not have yet.
+// SetOptions gives a new socket the result of Options.
 func SetOptions(fd int, all []*Option) (first error) {
+	now := make([]byte, valueSize)
 	for _, o := range all {
-		if err := o.set(fd); err != nil && first == nil {
+		if err := o.set(fd, now); err != nil && first == nil {
 			first = fmt.Errorf("socket option %d of level %d: %w", o.Name, o.Level, err)
 		}
 	}
 	return first
 }
 
-func (o *Option) set(fd int) error {
-	now := make([]byte, valueSize)
-	if n, err := sys.Getsockopt(fd, int(o.Level), int(o.Name), now); err == nil && bytes.Equal(now[:n], o.Value) {
-		return nil
+// ReplaceOptions is SetOptions for a socket that has been used. It also resets the options that all omits.
+func ReplaceOptions(fd int, all []*Option) error {
+	family, class, err := classify(fd)
+	if err != nil {
+		return err
 	}
+	if find(all, unix.SOL_SOCKET, filterOption) == nil {
+		detachFilter(fd)
+	}
+	for g, o := range readOptions(fd, family, class) {
+		if g.always || g.refusal != "" || find(all, g.level, int(o.Name)) != nil {
+			continue
+		}
+		usual := binary.LittleEndian.AppendUint64(nil, uint64(g.usual))
+		if o.is(unix.SOL_TCP, unix.TCP_MAXSEG) { // its usual value is not a limit
+			clear(usual)
+		}
+		err = cmp.Or(err, unix.SetsockoptString(fd, g.level, int(o.Name), string(usual[:min(len(o.Value), 8)])))
+	}
+	return cmp.Or(err, SetOptions(fd, all))
+}
+
+// set changes the option unless it has the right value. now is a buffer of valueSize bytes.
+func (o *Option) set(fd int, now []byte) error {
+	if o.is(unix.SOL_SOCKET, filterOption) {
+		return attachEncoded(fd, o.Value)
+	}
+	n, err := sys.Getsockopt(fd, int(o.Level), int(o.Name), now)
 	switch {
+	case err == nil && bytes.Equal(now[:n], o.Value):
+		return nil
+	case err != nil && len(bytes.Trim(o.Value, "\x00")) == 0: // it is off, and this kernel lacks it
+		return nil
 	case o.is(unix.SOL_IPV6, unix.IPV6_V6ONLY):
-		_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY, o.number()) // after bind(2) its address decides
+		_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY, numberOf(o.Value)) // fails after bind(2)
 		return nil
 	case o.is(unix.SOL_SOCKET, unix.SO_SNDBUF): // the kernel doubles these two: socket(7)
-		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, o.number()/2)
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, numberOf(o.Value)/2)
 	case o.is(unix.SOL_SOCKET, unix.SO_RCVBUF):
-		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, o.number()/2)
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, numberOf(o.Value)/2)
 	}
 	return unix.SetsockoptString(fd, int(o.Level), int(o.Name), string(o.Value))
 }
 
 func (o *Option) is(level, name int) bool { return int(o.Level) == level && int(o.Name) == name }
 
-func (o *Option) number() int {
-	var n int32
-	_, _ = binary.Decode(o.Value, binary.NativeEndian, &n) // else 0
-	return int(n)
+// numberOf returns the int at the start of a value, or 0.
+func numberOf(value []byte) int {
+	if len(value) < 4 {
+		return 0
+	}
+	return int(int32(binary.NativeEndian.Uint32(value)))
 }
 
-// Option is the value of one that is a number; 0 if there is none.
-func (s *State) Option(level, name int) int {
-	for _, o := range s.Options {
-		if o.is(level, name) {
-			return o.number()
-		}
+func find(all []*Option, level, name int) *Option {
+	if i := slices.IndexFunc(all, func(o *Option) bool { return o.is(level, name) }); i >= 0 {
+		return all[i]
 	}
-	return 0
+	return nil
 }
+
+// Option returns the value of a numeric option, or 0 if it is omitted.
+func (s *State) Option(level, name int) int { return numberOf(find(s.Options, level, name).GetValue()) }

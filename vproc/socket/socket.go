@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -24,24 +25,40 @@ func Look(fd int) (*State, error) {
 	if family != unix.AF_INET && family != unix.AF_INET6 || kind != s.kind() {
 		return nil, cmp.Or(err1, errors.New("only TCP, UDP and Unix sockets can be migrated"))
 	}
-	if err := cmp.Or(err2, err3, err4, unfiltered(fd)); err != nil {
+	if err := cmp.Or(err2, err3, err4); err != nil {
 		return nil, err
 	}
 	peer, _ := unix.Getpeername(fd) // if it has one
 	local, remote := AddrOf(own), AddrOf(peer)
-	device, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX)
 	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); layer != "" {
 		return nil, errors.New("the socket uses kernel TLS")
-	} else if device != 0 || local.Addr().IsMulticast() {
-		return nil, errors.New("the socket is bound to an interface or a multicast group")
+	} else if local.Addr().IsMulticast() {
+		return nil, errors.New("the socket is bound to a multicast group")
 	}
 	s.Local, _ = local.MarshalBinary() // never fails
 	s.Remote, _ = remote.MarshalBinary()
-	s.Options, s.ReadShut = Options(fd), sys.Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
-	if s.UDP() {
-		return s, nil
+	s.ReadShut = sys.Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
+	var err error
+	if !s.UDP() {
+		err = s.lookAtTCP(fd)
 	}
-	return s, s.lookAtTCP(fd)
+	if err == nil {
+		s.Options, err = optionsOf(fd, family, s.class())
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s, s.checkHidden(fd)
+}
+
+func (s *State) class() class {
+	switch {
+	case s.UDP():
+		return classUDP
+	case s.Connection != nil || s.Ended:
+		return classConnection
+	}
+	return classIdle
 }
 
 // kind is the type that the protocol has, or none.
@@ -69,6 +86,27 @@ func (s *State) Open() (int, error) {
 	return unix.Socket(int(s.Family), s.kind()|unix.SOCK_CLOEXEC, int(s.Protocol))
 }
 
+// ErrSource is the error of Make if the kernel has chosen another local address; see State.WildcardSource.
+var ErrSource = errors.New("the socket has got another local address")
+
+// WildcardSource returns the local address of a connected IPv6 socket without IPV6_V6ONLY, or the zero value. Binding
+// to that address would set the option for good (__inet6_bind in net/ipv6/af_inet6.c). So Make binds to the wildcard
+// address, and relies on the kernel to choose this one.
+func (s *State) WildcardSource() netip.Addr {
+	local, remote := s.Names()
+	if !local.Addr().Unmap().Is6() || remote.Port() == 0 || s.Option(unix.SOL_IPV6, unix.IPV6_V6ONLY) != 0 {
+		return netip.Addr{}
+	}
+	return local.Addr()
+}
+
+// SetV6Only lets Make succeed after ErrSource, with a new socket.
+func (s *State) SetV6Only() {
+	s.Options = slices.Insert(slices.DeleteFunc(s.Options, func(o *Option) bool {
+		return o.is(unix.SOL_IPV6, unix.IPV6_V6ONLY)
+	}), 0, &Option{Level: unix.SOL_IPV6, Name: unix.IPV6_V6ONLY, Value: []byte{1, 0, 0, 0}})
+}
+
 // Make makes the result of Open the socket. It sends nothing until Start; until then it may be closed without a trace.
 func (s *State) Make(fd int) error {
 	if err := SetOptions(fd, s.Options); err != nil {
@@ -81,6 +119,18 @@ func (s *State) Make(fd int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return err
 	}
+	if !s.WildcardSource().IsValid() {
+		return s.attach(fd, local, remote)
+	}
+	err := s.attach(fd, netip.AddrPortFrom(netip.IPv6Unspecified(), local.Port()), remote)
+	if name, _ := unix.Getsockname(fd); err != nil || AddrOf(name) != local {
+		return ErrSource // the next attempt reports any other error
+	}
+	return nil
+}
+
+// attach gives a socket its addresses.
+func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	if s.Connection != nil {
 		return s.Connection.make(fd, local, remote)
 	}
@@ -99,9 +149,21 @@ func (s *State) Make(fd int) error {
 	return nil
 }
 
-// Start lets the socket of Make speak; or a listener or a socket of UDP that was this one before.
-func (s *State) Start(fd int) (err error) {
-	Hear(fd)
+// Start lets the socket of Make send and receive.
+func (s *State) Start(fd int) error { return cmp.Or(s.start(fd), SetOptions(fd, s.Options)) }
+
+// Restart is Start for a listener or UDP socket that has been a placeholder, and so has outdated options.
+func (s *State) Restart(fd int) error { return cmp.Or(s.start(fd), ReplaceOptions(fd, s.Options)) }
+
+// Hear calls the function Hear for a TCP socket.
+func (s *State) Hear(fd int) {
+	if !s.UDP() {
+		Hear(fd)
+	}
+}
+
+func (s *State) start(fd int) (err error) {
+	s.Hear(fd)
 	switch {
 	case s.Connection != nil:
 		err = s.Connection.start(fd)
@@ -113,7 +175,7 @@ func (s *State) Start(fd int) (err error) {
 	if s.ReadShut {
 		_ = unix.Shutdown(fd, unix.SHUT_RD)
 	}
-	return cmp.Or(err, SetOptions(fd, s.Options))
+	return err
 }
 
 // Remainder returns s without the parts that only Make needs.

@@ -35,6 +35,7 @@ type State struct {
 	Connection    *Connection            `protobuf:"bytes,8,opt,name=connection,proto3" json:"connection,omitempty"`               // of TCP
 	Ended         bool                   `protobuf:"varint,9,opt,name=ended,proto3" json:"ended,omitempty"`                        // it has had one
 	ReadShut      bool                   `protobuf:"varint,10,opt,name=read_shut,json=readShut,proto3" json:"read_shut,omitempty"` // its input ends after what it has
+	Joined        bool                   `protobuf:"varint,11,opt,name=joined,proto3" json:"joined,omitempty"`                     // it may be a member of multicast groups, which cannot be read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -135,6 +136,13 @@ func (x *State) GetEnded() bool {
 func (x *State) GetReadShut() bool {
 	if x != nil {
 		return x.ReadShut
+	}
+	return false
+}
+
+func (x *State) GetJoined() bool {
+	if x != nil {
+		return x.Joined
 	}
 	return false
 }
@@ -321,7 +329,7 @@ var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\n" +
 	"\x19vproc/socket/socket.proto\x12\n" +
-	"ssi.socket\"\xb6\x02\n" +
+	"ssi.socket\"\xce\x02\n" +
 	"\x05State\x12\x16\n" +
 	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\x05R\bprotocol\x12\x14\n" +
@@ -335,7 +343,8 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"connection\x12\x14\n" +
 	"\x05ended\x18\t \x01(\bR\x05ended\x12\x1b\n" +
 	"\tread_shut\x18\n" +
-	" \x01(\bR\breadShut\"H\n" +
+	" \x01(\bR\breadShut\x12\x16\n" +
+	"\x06joined\x18\v \x01(\bR\x06joined\"H\n" +
 	"\x06Option\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\x05R\x05level\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\x05R\x04name\x12\x14\n" +

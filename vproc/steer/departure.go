@@ -148,7 +148,7 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(l.Describe(l.fd), l.unrivalled()); err != nil {
+	if err := cmp.Or(l.Describe(l.fd), l.unrivalled(), l.checkForwardable()); err != nil {
 		return nil, err
 	}
 	l.taken, f.Socket, f.Owner = true, l.State, uint32(d.s.c.Node)
@@ -184,6 +184,18 @@ func (l *leaving) unrivalled() error {
 		return errors.New("another socket listens at the same address")
 	}
 	return err
+}
+
+// checkForwardable fails if an option would stop working when the socket's packets pass through its owner.
+func (l *leaving) checkForwardable() error {
+	switch mark := l.Option(unix.SOL_SOCKET, unix.SO_MARK); {
+	case !l.Reachable():
+	case mark != 0 && !l.UDP(), mark == fromTunnel: // a UDP placeholder applies its own mark
+		return errors.New("the socket has a mark (SO_MARK), which forwarded packets would lose")
+	case l.Option(unix.SOL_IPV6, unix.IPV6_MINHOPCOUNT) != 0:
+		return errors.New("the socket checks hop limits (IPV6_MINHOPCOUNT), which forwarded packets would lose")
+	}
+	return nil
 }
 
 // hold has the packets of a socket wait. It does not take the descriptor.
@@ -342,7 +354,7 @@ func (s *Steering) revive(stored map[int]*Departure) error {
 
 // stay lets a socket go on here. The lock is held.
 func (s *Steering) stay(l *leaving) {
-	socket.Hear(l.fd)
+	l.Hear(l.fd)
 	l.Probe(l.fd)
 	if g := l.guest; g != nil {
 		m := g.marks[l.flow]
@@ -368,7 +380,7 @@ func (g *guest) release(l *leaving) {
 			if errors.Is(err, unix.EAGAIN) {
 				break
 			} else if err == nil {
-				g.tunnel.sendPacket(g.userOf(l.flow), frameReturn, p.all)
+				p.datagrams(func(p packet) { g.tunnel.sendPacket(g.userOf(l.flow), frameReturn, p.all) })
 			}
 		}
 	}

@@ -101,8 +101,9 @@ func namedOf(fd int) (*Named, error) {
 	if diagnosis.Shutdown != 0 {
 		return nil, errors.New("the socket is bound to a name and is shut down")
 	}
-	return &Named{Name: []byte(name), Type: int32(kind), Backlog: int32(diagnosis.Backlog),
-		Options: socket.Options(fd)}, cmp.Or(err, failed)
+	options, refusal := socket.Options(fd)
+	return &Named{Name: []byte(name), Type: int32(kind), Backlog: int32(diagnosis.Backlog), Options: options},
+		cmp.Or(err, failed, refusal)
 }
 
 // keepNamed describes the real socket, which is not touched unless the process leaves.

@@ -10,6 +10,7 @@ import (
 	"math"
 	"math/bits"
 	"net"
+	"net/netip"
 	"os"
 
 	"github.com/google/nftables"
@@ -34,6 +35,7 @@ type netns struct {
 	cookie uint64
 	calls  chan func()     // for a thread that is in it
 	ctx    context.Context // ends that
+	source netip.Addr      // see setSource; only that thread uses it
 }
 
 // run creates the namespace or enters an existing one, tells made, and then makes calls until its ctx ends.
@@ -177,6 +179,26 @@ func setRoutes() error {
 		}
 	}
 	return nil
+}
+
+// setSource makes an IPv6 address the only one, other than ::1, that the kernel can choose for a new connection. The
+// zero value removes it. It must be called through do.
+func (n *netns) setSource(source netip.Addr) (err error) {
+	if source == n.source {
+		return nil
+	}
+	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	addressOf := func(a netip.Addr) *netlink.Addr {
+		return &netlink.Addr{IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(128, 128)},
+			Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
+	}
+	if n.source.IsValid() {
+		err = netlink.AddrDel(lo, addressOf(n.source))
+	}
+	if n.source = source; source.IsValid() {
+		err = netlink.AddrReplace(lo, addressOf(source))
+	}
+	return err
 }
 
 // setRules keeps the packets of its sockets from its own kernel, which would answer for their peers.

@@ -60,7 +60,7 @@ type twoNodes struct {
 }
 
 func newTwoNodes(t *testing.T) *twoNodes {
-	testkit.Must(t, shell("ip link set lo up; ip addr add 10.1.0.1 dev lo"))
+	testkit.Must(t, shell("ip link set lo up; ip addr add 10.1.0.1 dev lo; ip addr add fd00::1 dev lo nodad"))
 	n := &twoNodes{t: t}
 	config := func(node id.Node) Config {
 		c := Config{Node: node, Log: slog.New(slog.DiscardHandler), Connect: func(id.Node) {}}
@@ -165,25 +165,22 @@ func TestOptionsOfManyConnections(t *testing.T) {
 		{{unix.SOL_SOCKET, unix.SO_RCVLOWAT, 1 << 20}, {unix.SOL_TCP, unix.TCP_NOTSENT_LOWAT, 999}}, nil}
 	n := newTwoNodes(t)
 	var fds []int
-	var want [][]*socket.Option
-	for _, address := range []string{"127.0.0.1", "::1"} {
+	var want []string
+	for _, address := range []string{"127.0.0.1", "::1", "fd00::1"} {
 		for _, set := range sets {
 			fd, _ := n.connect(address, func(fd int) {
 				for _, o := range set {
 					testkit.Must(t, unix.SetsockoptInt(fd, o.level, o.name, o.value))
 				}
 			})
-			fds, want = append(fds, fd), append(want, socket.Options(fd))
+			fds, want = append(fds, fd), append(want, optionsOf(t, fd))
 		}
 	}
 	for _, way := range [][2]*Steering{{n.owner, n.host}, {n.host, n.owner}} {
 		fds = n.move(way[0], way[1], fds)
 		for i, fd := range fds {
-			for j, got := range socket.Options(fd) {
-				v6only := got.Level == unix.SOL_IPV6 && got.Name == unix.IPV6_V6ONLY // bind(2) sets it
-				if !v6only && !bytes.Equal(got.Value, want[i][j].Value) {
-					t.Errorf("connection %d on node %d: %v, want %v", i, way[1].c.Node, got, want[i][j])
-				}
+			if got := optionsOf(t, fd); got != want[i] {
+				t.Errorf("connection %d on node %d:\n%s, want\n%s", i, way[1].c.Node, got, want[i])
 			}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math/bits"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -62,6 +63,18 @@ func datagram(from, to netip.AddrPort, data []byte) packet {
 	p := wrap(unix.IPPROTO_UDP, from.Addr(), to.Addr(), append(head, data...))
 	p.setChecksum()
 	return p
+}
+
+// datagrams calls take with each datagram that a UDP packet stands for.
+func (p packet) datagrams(take func(packet)) {
+	if p.cut == 0 {
+		take(p)
+		return
+	}
+	f := p.receiver()
+	for data := range slices.Chunk(p.inner[8:], int(p.cut)) {
+		take(datagram(f.Remote.addrPort(), f.Local.addrPort(), data))
+	}
 }
 
 // signal makes a segment without data for the socket of a flow.

@@ -1,6 +1,11 @@
 package steer
 
 import (
+	"errors"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
@@ -21,6 +26,31 @@ type batch struct {
 	spare    []int
 	taken    int
 	defaults []*socket.Option // of a new socket; nil before the first connection
+
+	choseSource bool // netns.setSource was called
+}
+
+// restore creates a socket in a namespace. The caller closes the descriptor even after an error, unless it is -1.
+func (s *stock) restore(n *netns, state *socket.State) (int, error) {
+	fd, err := s.open(n, state)
+	if err != nil {
+		return -1, err
+	}
+	if source := state.WildcardSource(); n != nil && source.IsValid() && !source.IsLoopback() {
+		(*s)[socketKind{n, state.Family, state.Protocol}].choseSource = true
+		err = n.do(func() error {
+			_ = n.setSource(source) // Make notices a failure
+			return state.Make(fd)
+		})
+	} else {
+		err = state.Make(fd)
+	}
+	if !errors.Is(err, socket.ErrSource) {
+		return fd, err
+	}
+	_ = unix.Close(fd)
+	state.SetV6Only()
+	return s.restore(n, state)
 }
 
 // open is State.Open in a namespace. It also calls State.OmitDefaults.
@@ -51,7 +81,7 @@ func (s *stock) open(n *netns, state *socket.State) (int, error) {
 	fd := b.spare[0]
 	b.spare, b.taken = b.spare[1:], b.taken+1
 	if b.defaults == nil && state.Connection != nil {
-		b.defaults = socket.Options(fd)
+		b.defaults, _ = socket.Options(fd) // else all options are set
 	}
 	state.OmitDefaults(b.defaults)
 	return fd, nil
@@ -59,7 +89,10 @@ func (s *stock) open(n *netns, state *socket.State) (int, error) {
 
 // close closes the sockets that were not needed.
 func (s stock) close() {
-	for _, b := range s {
+	for kind, b := range s {
+		if b.choseSource {
+			_ = kind.space.do(func() error { return kind.space.setSource(netip.Addr{}) }) // a leftover is harmless
+		}
 		usock.CloseAll(b.spare)
 	}
 	clear(s)

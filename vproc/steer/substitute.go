@@ -3,6 +3,7 @@ package steer
 import (
 	"cmp"
 	"errors"
+	"fmt"
 
 	"golang.org/x/sys/unix"
 
@@ -36,7 +37,7 @@ func (sub *Substitute) keep(fd int) (near, mark int, err error) {
 // copySettings gives a real file what the process has set on its substitute.
 func (sub *Substitute) copySettings(fd int) error {
 	if sub.Type != 0 {
-		return socket.SetOptions(fd, sub.Options)
+		return socket.ReplaceOptions(fd, sub.Options)
 	}
 	capacity, err := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0)
 	flags, failed := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
@@ -57,19 +58,24 @@ func substituteFor(fd int) (*Substitute, error) {
 	}
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	own, peer := usock.Names(fd)
+	options, failed := socket.Options(fd)
 	sub := &Substitute{Type: int32(kind), Reads: true, Writes: true, Name: []byte(own), PeerName: []byte(peer),
-		Options: socket.Options(fd)}
+		Options: options}
 	sub.User, sub.Group = usock.PeerOf(fd)
-	return sub, cmp.Or(err, untold(fd))
+	return sub, cmp.Or(err, failed, untold(fd))
 }
 
 // untold fails if a socket would tell its process that this one sends.
 func untold(fd int) error {
-	credentials, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED)
-	if credentials != 0 {
-		return errors.New("the socket receives sender credentials (SO_PASSCRED)")
+	for _, o := range []struct {
+		number int
+		name   string
+	}{{unix.SO_PASSCRED, "SO_PASSCRED"}, {unix.SO_PASSPIDFD, "SO_PASSPIDFD"}, {unix.SO_PASSSEC, "SO_PASSSEC"}} {
+		if on, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, o.number); on != 0 {
+			return fmt.Errorf("the socket receives sender credentials (%s)", o.name)
+		}
 	}
-	return err
+	return nil
 }
 
 // make makes the file, and the near end of its relay.

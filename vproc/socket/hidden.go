@@ -1,0 +1,67 @@
+package socket
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// checkHidden fails if a TCP or UDP socket has state that cannot be read or set. It sets s.Joined.
+func (s *State) checkHidden(fd int) error {
+	switch {
+	case s.Option(unix.SOL_SOCKET, unix.SO_ZEROCOPY) != 0:
+		return errors.New("the socket uses SO_ZEROCOPY, whose notification counter cannot be restored")
+	case s.Option(unix.SOL_SOCKET, unix.SO_TIMESTAMPING)&unix.SOF_TIMESTAMPING_OPT_ID != 0:
+		return errors.New("the socket uses SOF_TIMESTAMPING_OPT_ID, whose counter cannot be restored")
+	case s.Connection != nil && s.Option(unix.SOL_TCP, unix.TCP_SAVE_SYN) != 0:
+		// A buffer that is too small leaves the packet in place.
+		if _, err := sys.Getsockopt(fd, unix.SOL_TCP, unix.TCP_SAVED_SYN, nil); err != nil {
+			return fmt.Errorf("the socket has an unread TCP_SAVED_SYN; %w", ErrBusy)
+		}
+	case s.UDP():
+		if unsent, _ := unix.IoctlGetInt(fd, unix.SIOCOUTQ); unsent > 0 {
+			return fmt.Errorf("the socket has a datagram that is corked or being sent; %w", ErrBusy)
+		}
+	}
+	extra, err := hasExtraMemory(fd)
+	switch {
+	case err != nil || !extra:
+		return err
+	case !s.UDP():
+		return errors.New("the socket has TCP-MD5 or TCP-AO keys, or other state that cannot be read")
+	case !s.Reachable():
+		return errors.New("the socket has joined a multicast group, but has no port")
+	}
+	s.Joined = true
+	return nil
+}
+
+// hasExtraMemory reports whether the kernel has allocated option memory for anything but the socket's filter. Keys and
+// group memberships cannot be read, but they are charged to that memory (sock_kmalloc in net/core/sock.c).
+func hasExtraMemory(fd int) (bool, error) {
+	used := optionMemory(fd)
+	if used == 0 {
+		return false, nil
+	}
+	filter, err := readFilter(fd)
+	if err != nil || len(filter) == 0 {
+		return true, err
+	}
+	other, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = unix.Close(other) }()
+	err = attachEncoded(other, filter)
+	return used > optionMemory(other), err
+}
+
+func optionMemory(fd int) uint32 {
+	var info [4 * (unix.SK_MEMINFO_OPTMEM + 1)]byte
+	_, _ = sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_MEMINFO, info[:]) // every socket has it
+	return binary.NativeEndian.Uint32(info[4*unix.SK_MEMINFO_OPTMEM:])
+}
