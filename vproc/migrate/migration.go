@@ -16,6 +16,7 @@ import (
 	"ssi/vproc/inject"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/socket"
+	"ssi/vproc/steer"
 )
 
 // busyTimeout is how long a migration is retried while the process's files are in a transient state.
@@ -140,6 +141,7 @@ func (g group) freeze(eng *Engine) (group, error) {
 // dump is step 3. It takes a snapshot of each process, and returns the commands that they will be on the target.
 func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, err error) {
 	requests = make([]*protocol.Request, len(g))
+	files := make([]*steer.Departure, len(g))
 	for i, m := range g {
 		if m.route, err = eng.chooseRoute(m); err == nil {
 			err = m.park(eng)
@@ -150,8 +152,9 @@ func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, 
 		if err != nil {
 			return nil, g.wrapError(m, err)
 		}
+		files[i] = m.files
 	}
-	return requests, nil
+	return requests, steer.CheckGroup(files...)
 }
 
 // dump is step 3 for one process. See image.Leaving for streams.

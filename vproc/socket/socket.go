@@ -22,6 +22,9 @@ func Look(fd int) (*State, error) {
 	kind, err3 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	own, err4 := unix.Getsockname(fd)
 	s := &State{Family: int32(family), Protocol: int32(protocol)}
+	if protocol == unix.IPPROTO_MPTCP {
+		s.Protocol, s.Multipath, err2 = unix.IPPROTO_TCP, true, checkMultipath(fd)
+	}
 	if family != unix.AF_INET && family != unix.AF_INET6 || kind != s.kind() {
 		return nil, cmp.Or(err1, errors.New("only TCP, UDP and Unix sockets can be migrated"))
 	}
@@ -30,7 +33,7 @@ func Look(fd int) (*State, error) {
 	}
 	peer, _ := unix.Getpeername(fd) // if it has one
 	local, remote := AddrOf(own), AddrOf(peer)
-	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); layer != "" {
+	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); layer != "" && !s.Multipath {
 		return nil, errors.New("the socket uses kernel TLS")
 	} else if local.Addr().IsMulticast() {
 		return nil, errors.New("the socket is bound to a multicast group")
@@ -55,7 +58,7 @@ func (s *State) class() class {
 	switch {
 	case s.UDP():
 		return classUDP
-	case s.Connection != nil || s.Ended:
+	case s.Connection != nil || s.Connecting || s.Ended:
 		return classConnection
 	}
 	return classIdle
@@ -68,6 +71,9 @@ func (s *State) kind() int {
 
 // UDP reports whether that is its protocol; else it is TCP.
 func (s *State) UDP() bool { return s.Protocol == unix.IPPROTO_UDP }
+
+// SharesPort reports whether it has SO_REUSEPORT.
+func (s *State) SharesPort() bool { return s.Option(unix.SOL_SOCKET, unix.SO_REUSEPORT) != 0 }
 
 // Names is its addresses. A port of 0 says that it has none.
 func (s *State) Names() (local, remote netip.AddrPort) {
@@ -107,7 +113,7 @@ func (s *State) SetV6Only() {
 	}), 0, &Option{Level: unix.SOL_IPV6, Name: unix.IPV6_V6ONLY, Value: []byte{1, 0, 0, 0}})
 }
 
-// Make makes the result of Open the socket. It sends nothing until Start; until then it may be closed without a trace.
+// Make makes the result of Open the socket. It sends nothing but a SYN until Start, and may be closed until then.
 func (s *State) Make(fd int) error {
 	if err := SetOptions(fd, s.Options); err != nil {
 		return err
@@ -134,12 +140,22 @@ func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	if s.Connection != nil {
 		return s.Connection.make(fd, local, remote)
 	}
-	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // its connections may be there already
-	err := unix.Bind(fd, SockaddrOf(local))
+	if !s.UDP() || !s.Detached {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // its connections may be there already
+	}
+	var err error
+	if !s.UDP() && (s.Detached || s.Sibling) { // nobody holds back its packets
+		err = Deafen(fd)
+	}
+	if err == nil {
+		err = unix.Bind(fd, SockaddrOf(local))
+	}
 	switch {
 	case err != nil:
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
+	case s.Connecting:
+		err = beginConnect(fd, remote)
 	case remote.Port() != 0:
 		err = unix.Connect(fd, SockaddrOf(remote))
 	}
@@ -166,7 +182,7 @@ func (s *State) start(fd int) (err error) {
 	s.Hear(fd)
 	switch {
 	case s.Connection != nil:
-		err = s.Connection.start(fd)
+		err = s.Connection.start(fd, !s.PeerClosed)
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
 	case s.Ended:
@@ -181,7 +197,8 @@ func (s *State) start(fd int) (err error) {
 // Remainder returns s without the parts that only Make needs.
 func (s *State) Remainder() *State {
 	rest := &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Remote: s.Remote, Options: s.Options,
-		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended}
+		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended, Multipath: s.Multipath,
+		Connecting: s.Connecting, Detached: s.Detached, PeerClosed: s.PeerClosed, Sibling: s.Sibling}
 	if c := s.Connection; c != nil {
 		rest.Connection = &Connection{Written: c.Written[c.Sent:], WrittenAt: c.WrittenAt + c.Sent,
 			WriteShut: c.WriteShut}

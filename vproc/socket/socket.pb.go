@@ -32,10 +32,15 @@ type State struct {
 	Options       []*Option              `protobuf:"bytes,5,rep,name=options,proto3" json:"options,omitempty"`
 	Listens       bool                   `protobuf:"varint,6,opt,name=listens,proto3" json:"listens,omitempty"`
 	Backlog       uint32                 `protobuf:"varint,7,opt,name=backlog,proto3" json:"backlog,omitempty"`
-	Connection    *Connection            `protobuf:"bytes,8,opt,name=connection,proto3" json:"connection,omitempty"`               // of TCP
-	Ended         bool                   `protobuf:"varint,9,opt,name=ended,proto3" json:"ended,omitempty"`                        // it has had one
-	ReadShut      bool                   `protobuf:"varint,10,opt,name=read_shut,json=readShut,proto3" json:"read_shut,omitempty"` // its input ends after what it has
-	Joined        bool                   `protobuf:"varint,11,opt,name=joined,proto3" json:"joined,omitempty"`                     // it may be a member of multicast groups, which cannot be read
+	Connection    *Connection            `protobuf:"bytes,8,opt,name=connection,proto3" json:"connection,omitempty"`                     // of TCP
+	Ended         bool                   `protobuf:"varint,9,opt,name=ended,proto3" json:"ended,omitempty"`                              // it has had one
+	ReadShut      bool                   `protobuf:"varint,10,opt,name=read_shut,json=readShut,proto3" json:"read_shut,omitempty"`       // its input ends after what it has
+	Joined        bool                   `protobuf:"varint,11,opt,name=joined,proto3" json:"joined,omitempty"`                           // it may be a member of multicast groups, which cannot be read
+	Multipath     bool                   `protobuf:"varint,12,opt,name=multipath,proto3" json:"multipath,omitempty"`                     // the listener uses MPTCP on the source
+	Connecting    bool                   `protobuf:"varint,13,opt,name=connecting,proto3" json:"connecting,omitempty"`                   // it has sent a SYN to remote
+	Detached      bool                   `protobuf:"varint,14,opt,name=detached,proto3" json:"detached,omitempty"`                       // it is restored among the target's own sockets
+	PeerClosed    bool                   `protobuf:"varint,15,opt,name=peer_closed,json=peerClosed,proto3" json:"peer_closed,omitempty"` // of a detached connection: the other end no longer exists
+	Sibling       bool                   `protobuf:"varint,16,opt,name=sibling,proto3" json:"sibling,omitempty"`                         // a socket that was described earlier has the same address: SO_REUSEPORT
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -143,6 +148,41 @@ func (x *State) GetReadShut() bool {
 func (x *State) GetJoined() bool {
 	if x != nil {
 		return x.Joined
+	}
+	return false
+}
+
+func (x *State) GetMultipath() bool {
+	if x != nil {
+		return x.Multipath
+	}
+	return false
+}
+
+func (x *State) GetConnecting() bool {
+	if x != nil {
+		return x.Connecting
+	}
+	return false
+}
+
+func (x *State) GetDetached() bool {
+	if x != nil {
+		return x.Detached
+	}
+	return false
+}
+
+func (x *State) GetPeerClosed() bool {
+	if x != nil {
+		return x.PeerClosed
+	}
+	return false
+}
+
+func (x *State) GetSibling() bool {
+	if x != nil {
+		return x.Sibling
 	}
 	return false
 }
@@ -329,7 +369,7 @@ var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\n" +
 	"\x19vproc/socket/socket.proto\x12\n" +
-	"ssi.socket\"\xce\x02\n" +
+	"ssi.socket\"\xe3\x03\n" +
 	"\x05State\x12\x16\n" +
 	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\x05R\bprotocol\x12\x14\n" +
@@ -344,7 +384,15 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\x05ended\x18\t \x01(\bR\x05ended\x12\x1b\n" +
 	"\tread_shut\x18\n" +
 	" \x01(\bR\breadShut\x12\x16\n" +
-	"\x06joined\x18\v \x01(\bR\x06joined\"H\n" +
+	"\x06joined\x18\v \x01(\bR\x06joined\x12\x1c\n" +
+	"\tmultipath\x18\f \x01(\bR\tmultipath\x12\x1e\n" +
+	"\n" +
+	"connecting\x18\r \x01(\bR\n" +
+	"connecting\x12\x1a\n" +
+	"\bdetached\x18\x0e \x01(\bR\bdetached\x12\x1f\n" +
+	"\vpeer_closed\x18\x0f \x01(\bR\n" +
+	"peerClosed\x12\x18\n" +
+	"\asibling\x18\x10 \x01(\bR\asibling\"H\n" +
 	"\x06Option\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\x05R\x05level\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\x05R\x04name\x12\x14\n" +

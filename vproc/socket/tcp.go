@@ -114,7 +114,9 @@ func (s *State) lookAtTCP(fd int) error {
 	switch info.State {
 	case unix.BPF_TCP_LISTEN:
 		s.Listens, s.Backlog = true, info.Sacked
-	case unix.BPF_TCP_SYN_SENT, unix.BPF_TCP_SYN_RECV:
+	case unix.BPF_TCP_SYN_SENT:
+		return s.lookAtConnecting(fd)
+	case unix.BPF_TCP_SYN_RECV:
 		return fmt.Errorf("the socket is connecting; %w", ErrBusy)
 	case unix.BPF_TCP_CLOSE:
 		unread, _ := unix.IoctlGetInt(fd, unix.SIOCINQ)
@@ -125,6 +127,40 @@ func (s *State) lookAtTCP(fd int) error {
 		s.Connection = &Connection{}
 	}
 	return nil
+}
+
+// lookAtConnecting reads the peer's address, which getpeername(2) reports only after the handshake.
+func (s *State) lookAtConnecting(fd int) error {
+	const portAt, v4At, v6At = 2, 4, 8
+	name, at, size := make([]byte, unix.SizeofSockaddrInet6), v6At, 16
+	if s.Family == unix.AF_INET {
+		name, at, size = name[:unix.SizeofSockaddrInet4], v4At, 4
+	}
+	if _, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_PEERNAME, name); err != nil {
+		return fmt.Errorf("the socket is connecting; %w", ErrBusy)
+	}
+	addr, _ := netip.AddrFromSlice(name[at : at+size])
+	s.Remote, _ = netip.AddrPortFrom(addr, binary.BigEndian.Uint16(name[portAt:])).MarshalBinary() // never fails
+	s.Connecting = true
+	return nil
+}
+
+// beginConnect sends a SYN. The socket drops the answers until Start, and then gets one to a retransmission.
+func beginConnect(fd int, remote netip.AddrPort) error {
+	if err := unix.SetNonblock(fd, true); err != nil {
+		return err
+	}
+	if err := unix.Connect(fd, SockaddrOf(remote)); !errors.Is(err, unix.EINPROGRESS) {
+		return cmp.Or(err, errors.New("the socket has connected too early"))
+	}
+	return unix.SetNonblock(fd, false)
+}
+
+// ReceivedFin reports whether the peer of a connection has ended its output, and all of that has arrived.
+func ReceivedFin(fd int) bool {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)
+	return err == nil &&
+		slices.Contains([]uint8{unix.BPF_TCP_CLOSE_WAIT, unix.BPF_TCP_LAST_ACK, unix.BPF_TCP_CLOSING}, info.State)
 }
 
 // Waiting is how many connections a listener has that were not accepted yet.
@@ -274,9 +310,13 @@ func (c *Connection) timestamp() uint32 {
 	return *c.Timestamp + uint32(passed/unit)&^inMicroseconds
 }
 
-func (c *Connection) start(fd int) error {
-	r := &repair{fd: fd}
-	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_OFF))
+// start ends repair mode. Without a peer, a window probe would be answered with a reset.
+func (c *Connection) start(fd int, hasPeer bool) error {
+	r, how := &repair{fd: fd}, unix.TCP_REPAIR_OFF
+	if !hasPeer {
+		how = unix.TCP_REPAIR_OFF_NO_WP
+	}
+	r.set(unix.TCP_REPAIR, int32(how))
 	r.write(c.Written[c.Sent:])
 	if c.WriteShut { // once more: the peer's answer tells whether it has it
 		r.do("shutdown", func() error { return unix.Shutdown(fd, unix.SHUT_WR) })

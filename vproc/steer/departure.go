@@ -1,9 +1,7 @@
 package steer
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -28,6 +26,9 @@ const quietTime = 500 * time.Millisecond
 // Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
 type Departure struct {
 	Cache bool // regular files that stay are cached where it goes: see served.File
+	// Detach says that the process must not depend on this node afterwards, except for sockets that use the node's own
+	// addresses. It is set before any method is called, and for all members of a group or none.
+	Detach bool
 
 	s          *Steering
 	pid, pidfd int
@@ -45,16 +46,6 @@ type Departure struct {
 	kept       []func(left bool) // each serves a socket that stays, and closes it
 
 	record *keeper.Record // see Store
-}
-
-// leaving is a socket of IP.
-type leaving struct {
-	*socket.State
-	fd    int
-	inode uint64
-	flow  flow
-	guest *guest // nil: it is of this node
-	taken bool
 }
 
 // Depart begins the Departure of a process for a node.
@@ -109,7 +100,7 @@ func (d *Departure) Quiet(ctx context.Context, fds []int) {
 			if tables[l.guest] == nil {
 				tables[l.guest], _ = l.guest.space().sockets(unix.IPPROTO_TCP)
 			}
-			return socket.Waiting(l.fd) > 0 || slices.ContainsFunc(tables[l.guest], func(e entry) bool {
+			return l.waiting() > 0 || slices.ContainsFunc(tables[l.guest], func(e entry) bool {
 				return e.state == unix.BPF_TCP_SYN_RECV && e.Local.Port == l.flow.Local.Port
 			})
 		}) {
@@ -148,12 +139,13 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(l.Describe(l.fd), l.unrivalled(), l.checkForwardable()); err != nil {
+	if err := l.describe(ip); err != nil {
 		return nil, err
 	}
-	l.taken, f.Socket, f.Owner = true, l.State, uint32(d.s.c.Node)
-	if l.guest != nil {
-		f.Owner = uint32(l.guest.owner)
+	if l.taken, f.Owner = true, uint32(l.origin(d.s).owner); l.Detached {
+		f.Detached = l.State
+	} else {
+		f.Socket = l.State
 	}
 	return proto.Marshal(f)
 }
@@ -170,102 +162,10 @@ func (d *Departure) relay(fd int, alone, packets bool, f *File) (far int, err er
 	}
 	if err != nil || f.Link != nil {
 		return -1, err
+	} else if d.Detach {
+		return -1, errNeedsSource
 	}
 	return d.relayByTCP(fd, peer, alone, f.Substitute)
-}
-
-// unrivalled fails if another listener takes some of the connections of this one: SO_REUSEPORT.
-func (l *leaving) unrivalled() error {
-	if !l.Listens || l.Option(unix.SOL_SOCKET, unix.SO_REUSEPORT) == 0 {
-		return nil
-	}
-	all, err := l.guest.space().sockets(unix.IPPROTO_TCP)
-	if len(slices.DeleteFunc(all, func(e entry) bool { return e.flow != l.flow })) > 1 {
-		return errors.New("another socket listens at the same address")
-	}
-	return err
-}
-
-// checkForwardable fails if an option would stop working when the socket's packets pass through its owner.
-func (l *leaving) checkForwardable() error {
-	switch mark := l.Option(unix.SOL_SOCKET, unix.SO_MARK); {
-	case !l.Reachable():
-	case mark != 0 && !l.UDP(), mark == fromTunnel: // a UDP placeholder applies its own mark
-		return errors.New("the socket has a mark (SO_MARK), which forwarded packets would lose")
-	case l.Option(unix.SOL_IPV6, unix.IPV6_MINHOPCOUNT) != 0:
-		return errors.New("the socket checks hop limits (IPV6_MINHOPCOUNT), which forwarded packets would lose")
-	}
-	return nil
-}
-
-// hold has the packets of a socket wait. It does not take the descriptor.
-func (d *Departure) hold(fd int) (*leaving, error) {
-	state, err := socket.Look(fd)
-	if err != nil {
-		return nil, err
-	}
-	l := &leaving{State: state, flow: flowOf(state)}
-	if l.inode, err = sys.Inode(fd); err != nil {
-		return nil, err
-	}
-	if state.Listens {
-		if i := slices.IndexFunc(d.sockets, func(o *leaving) bool { return o.inode == l.inode }); i >= 0 {
-			d.sockets[i].State = state
-			return d.sockets[i], nil
-		}
-	}
-	if !state.Reachable() {
-		return l, nil
-	}
-	if len(d.sockets) == 0 && d.pidfd >= 0 { // a connection that a listener passes on is of no process
-		if err := d.s.c.Leaving.Put(int32(d.pid), d.pidfd, ""); err != nil {
-			return nil, err
-		}
-	}
-	if l.fd, err = dup(fd); err != nil {
-		return nil, err
-	}
-	if err := d.s.divert(l, d.uid); err != nil {
-		_ = unix.Close(l.fd)
-		return nil, err
-	}
-	d.sockets = append(d.sockets, l)
-	switch {
-	case state.Listens:
-		err = socket.TurnAway(fd)
-	case !state.UDP():
-		err = socket.Deafen(fd)
-	}
-	return l, err
-}
-
-func dup(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) }
-
-// divert finds out whose a socket is, and gives it a route or a mark.
-func (s *Steering) divert(l *leaving, uid uint32) error {
-	cookie, err := usock.Namespace(l.fd)
-	if err != nil {
-		return err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.guests {
-		if g.cookie != cookie {
-			continue
-		}
-		if m := g.marks[l.flow]; m != nil && m.left.IsZero() {
-			return errors.New("the socket is being migrated")
-		}
-		l.guest, g.marks[l.flow] = g, &mark{}
-		return nil
-	}
-	if err := s.openCapture(); err != nil {
-		return err
-	}
-	if ours, err := usock.Namespace(s.raw.four); err != nil || ours != cookie {
-		return cmp.Or(err, errors.New("the socket belongs to another network namespace"))
-	}
-	return s.park(l.flow, l.State, uid)
 }
 
 // End tells whether the process has left. If not, it still stands still, and all is as it was.
@@ -311,6 +211,12 @@ func (d *Departure) endSockets(left bool) {
 		switch r := s.routes[l.flow]; {
 		case !left || !l.taken:
 			s.stay(l)
+		case l.Sibling:
+			_ = unix.Close(l.fd)
+		case l.Detached:
+			l.Mute(l.fd)
+			s.forget(l.flow)
+			_ = unix.Close(l.fd)
 		case l.guest != nil:
 			l.Mute(l.fd)
 			l.guest.release(l)
@@ -318,6 +224,9 @@ func (d *Departure) endSockets(left bool) {
 			l.Mute(l.fd)
 			r.moving, r.since = false, time.Now()
 			s.hold(l.flow, r, l.fd)
+		}
+		if _ = l.shadowed.Close(); l.members != nil {
+			delete(s.firsts, l.origin(s))
 		}
 	}
 	if s.raw != nil {
@@ -350,40 +259,4 @@ func (s *Steering) revive(stored map[int]*Departure) error {
 		}
 		s.c.Leaving.Drop(pid)
 	})
-}
-
-// stay lets a socket go on here. The lock is held.
-func (s *Steering) stay(l *leaving) {
-	l.Hear(l.fd)
-	l.Probe(l.fd)
-	if g := l.guest; g != nil {
-		m := g.marks[l.flow]
-		delete(g.marks, l.flow)
-		g.flush(m)
-	} else {
-		r := s.routes[l.flow]
-		s.removeRoute(l.flow)
-		s.flush(r)
-	}
-	_ = unix.Close(l.fd)
-}
-
-// release gives the owner a socket back, and what that has not read. The lock is held.
-func (g *guest) release(l *leaving) {
-	m := g.marks[l.flow]
-	m.left = time.Now()
-	g.tunnel.sendFlows(frameRelease, []flow{l.flow})
-	if l.UDP() {
-		tellAddresses(l.fd)
-		for buffer := make([]byte, maxPacket); sys.Events(l.fd, unix.POLLIN)&unix.POLLIN != 0; {
-			p, err := datagramsOf(l.flow)(l.fd, buffer)
-			if errors.Is(err, unix.EAGAIN) {
-				break
-			} else if err == nil {
-				p.datagrams(func(p packet) { g.tunnel.sendPacket(g.userOf(l.flow), frameReturn, p.all) })
-			}
-		}
-	}
-	_ = unix.Close(l.fd)
-	g.flush(m)
 }

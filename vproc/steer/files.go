@@ -48,6 +48,8 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 			return err
 		})
 		return description, err
+	} else if d.Detach {
+		return nil, errNeedsSource
 	}
 	var st unix.Stat_t
 	user, failed := userOf(d.pid)

@@ -3,6 +3,7 @@ package steer
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -38,7 +39,7 @@ func (e endpoint) addrPort() netip.AddrPort { return netip.AddrPortFrom(e.addr()
 func flowOf(s *socket.State) flow {
 	local, remote := s.Names()
 	f := flow{Protocol: uint8(s.Protocol), Local: endpointOf(local)}
-	if s.Connection != nil {
+	if s.Connection != nil || s.Connecting {
 		f.Remote = endpointOf(remote)
 	}
 	return f
@@ -47,6 +48,20 @@ func flowOf(s *socket.State) flow {
 func (f flow) udp() bool { return f.Protocol == unix.IPPROTO_UDP }
 
 func (f flow) connection() bool { return f.Remote.Port != 0 }
+
+// reversed returns the flow of a connection's other end.
+func (f flow) reversed() flow { return flow{f.Protocol, f.Remote, f.Local} }
+
+// String names the socket in errors.
+func (f flow) String() string {
+	switch {
+	case f.connection():
+		return fmt.Sprintf("the connection from %v to %v", f.Local.addrPort(), f.Remote.addrPort())
+	case f.udp():
+		return fmt.Sprint("UDP address ", f.Local.addrPort())
+	}
+	return fmt.Sprint("TCP address ", f.Local.addrPort())
+}
 
 // bound is the sockets without a connection that could take the packets of a flow, the best first.
 func (f flow) bound() []flow {
@@ -62,13 +77,14 @@ type entry struct {
 	flow
 	state uint8
 	uid   uint32
+	inode uint64 // 0 if no process has it open
 }
 
 // parseTable reads one: Documentation/networking/proc_net_tcp.rst of Linux.
 func parseTable(protocol uint8, text string) (all []entry) {
 	for line := range strings.Lines(text) {
 		f := strings.Fields(line)
-		if len(f) < 8 {
+		if len(f) < 10 {
 			continue
 		}
 		local, ok1 := parseEndpoint(f[1])
@@ -81,7 +97,8 @@ func parseTable(protocol uint8, text string) (all []entry) {
 		if protocol == unix.IPPROTO_UDP {
 			remote = endpoint{}
 		}
-		all = append(all, entry{flow{protocol, local, remote}, uint8(state), uint32(uid)})
+		inode, _ := strconv.ParseUint(f[9], 10, 64) // the kernel has written it
+		all = append(all, entry{flow{protocol, local, remote}, uint8(state), uint32(uid), inode})
 	}
 	return all
 }

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay"
@@ -53,6 +54,9 @@ func (d *Departure) takeLink(fd int, peer uint64, alone bool, f *File) error {
 		}
 	}
 	if f.Link == nil && err == nil {
+		if d.Detach && f.Named.GetFollows() == nil {
+			return errNeedsSource
+		}
 		l, err = d.lend(fd, alone, f)
 	}
 	if errors.Is(err, relay.ErrBusy) {
@@ -62,6 +66,9 @@ func (d *Departure) takeLink(fd int, peer uint64, alone bool, f *File) error {
 	}
 	if d.links, d.newest = append(d.links, l), l.Number(); f.Named != nil {
 		f.Named.Linked = true
+	}
+	if d.Detach && l.Movable() && id.Node(f.Link.Owner) == d.s.c.Node { // the real file is here
+		return errNeedsSource
 	}
 	return nil
 }

@@ -85,14 +85,26 @@ func (n *twoNodes) move(from, to *Steering, fds []int) (moved []int) {
 		testkit.Must(n.t, errors.Join(err, unix.Close(fd)))
 		moved = append(moved, own)
 	}
+	testkit.Must(n.t, CheckGroup(d))
 	d.End(true)
 	a.End(true)
 	if to == n.host {
-		near, far := net.Pipe()
-		n.owner.wg.Go(func() { n.owner.ServeGuests(2, near) })
-		n.host.wg.Go(func() { n.host.ServeOwner(1, far) })
+		n.openTunnel()
 	}
 	return moved
+}
+
+// openTunnel connects the host to the owner, unless it is connected.
+func (n *twoNodes) openTunnel() {
+	n.host.mu.Lock()
+	defer n.host.mu.Unlock()
+	if g := n.host.guests[1]; g != nil && g.connected() {
+		return
+	}
+	near, far := net.Pipe()
+	owner, host := n.owner, n.host
+	owner.wg.Go(func() { owner.ServeGuests(2, near) })
+	host.wg.Go(func() { host.ServeOwner(1, far) })
 }
 
 // connect returns a socket and its peer. It calls set first.

@@ -63,8 +63,10 @@ func (n *twoNodes) refusal(fd int) error {
 	d, err := n.owner.Depart(os.Getpid(), 0)
 	testkit.Must(n.t, err)
 	defer d.End(false)
-	_, err = d.Take(fd, true, false)
-	return err
+	if _, err = d.Take(fd, true, false); err != nil {
+		return err
+	}
+	return CheckGroup(d)
 }
 
 // Every numeric option that the kernel lets a program change is carried or refused. The test finds them by trial.

@@ -97,10 +97,7 @@ func (p packet) receiver() flow {
 }
 
 // sender is the same of the one that has sent it.
-func (p packet) sender() flow {
-	f := p.receiver()
-	return flow{f.Protocol, f.Remote, f.Local}
-}
+func (p packet) sender() flow { return p.receiver().reversed() }
 
 // flags is those of TCP.
 func (p packet) flags() uint8 {

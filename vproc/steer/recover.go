@@ -222,6 +222,9 @@ func (s *Steering) recoverRoute(holder *os.File) error {
 		}
 		return err
 	})
+	if err == nil && s.routes[f] != nil { // replaceShadow was interrupted, and either listener will do
+		return holder.Close()
+	}
 	if err == nil {
 		err = s.openCapture()
 	}

@@ -27,13 +27,15 @@ const (
 
 // File is an open file on its way to another node.
 type File struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Socket        *socket.State          `protobuf:"bytes,1,opt,name=socket,proto3" json:"socket,omitempty"`
-	Owner         uint32                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"`          // the node whose address it has
-	Substitute    *Substitute            `protobuf:"bytes,3,opt,name=substitute,proto3" json:"substitute,omitempty"` // the socket is that of a relay, and the process gets this
-	Served        *Served                `protobuf:"bytes,4,opt,name=served,proto3" json:"served,omitempty"`         // or a file that is served through this
-	Named         *Named                 `protobuf:"bytes,5,opt,name=named,proto3" json:"named,omitempty"`           // or a socket whose channel that is
-	Link          *relaypb.Handover      `protobuf:"bytes,6,opt,name=link,proto3" json:"link,omitempty"`             // the relay is a link, and there is no socket
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Socket     *socket.State          `protobuf:"bytes,1,opt,name=socket,proto3" json:"socket,omitempty"`
+	Owner      uint32                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"`          // the node whose address it has
+	Substitute *Substitute            `protobuf:"bytes,3,opt,name=substitute,proto3" json:"substitute,omitempty"` // the socket is that of a relay, and the process gets this
+	Served     *Served                `protobuf:"bytes,4,opt,name=served,proto3" json:"served,omitempty"`         // or a file that is served through this
+	Named      *Named                 `protobuf:"bytes,5,opt,name=named,proto3" json:"named,omitempty"`           // or a socket whose channel that is
+	Link       *relaypb.Handover      `protobuf:"bytes,6,opt,name=link,proto3" json:"link,omitempty"`             // the relay is a link, and there is no socket
+	// Replaces socket if that is detached, so that a release which would forward its packets refuses it.
+	Detached      *socket.State `protobuf:"bytes,7,opt,name=detached,proto3" json:"detached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,6 +108,13 @@ func (x *File) GetNamed() *Named {
 func (x *File) GetLink() *relaypb.Handover {
 	if x != nil {
 		return x.Link
+	}
+	return nil
+}
+
+func (x *File) GetDetached() *socket.State {
+	if x != nil {
+		return x.Detached
 	}
 	return nil
 }
@@ -852,7 +861,7 @@ var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xfa\x01\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xa9\x02\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
@@ -861,7 +870,8 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"substitute\x12)\n" +
 	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\x12&\n" +
 	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\x12'\n" +
-	"\x04link\x18\x06 \x01(\v2\x13.ssi.relay.HandoverR\x04link\"\x8b\x02\n" +
+	"\x04link\x18\x06 \x01(\v2\x13.ssi.relay.HandoverR\x04link\x12-\n" +
+	"\bdetached\x18\a \x01(\v2\x11.ssi.socket.StateR\bdetached\"\x8b\x02\n" +
 	"\x05Named\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
@@ -969,17 +979,18 @@ var file_vproc_steer_steer_proto_depIdxs = []int32{
 	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
 	9,  // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
-	10, // 5: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	2,  // 6: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	10, // 7: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	0,  // 8: ssi.steer.Transit.files:type_name -> ssi.steer.File
-	3,  // 9: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
-	1,  // 10: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	8,  // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
+	10, // 6: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	2,  // 7: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	10, // 8: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0,  // 9: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	3,  // 10: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
+	1,  // 11: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }

@@ -159,10 +159,13 @@ func (d *Departure) recoverSocket(f *File, fd int) error {
 	s := d.s
 	l := &leaving{State: f.Socket, fd: fd, flow: flowOf(f.Socket), guest: s.guests[id.Node(f.Owner)], taken: true}
 	switch r := s.routes[l.flow]; {
+	case l.Sibling:
 	case l.guest != nil:
 		l.guest.marks[l.flow] = &mark{}
 	case f.Owner != 0: // its namespace is lost
 		return unix.Close(fd)
+	case r != nil && l.Detached: // another socket has the route
+		l.Sibling = true
 	case r != nil: // it has a placeholder, so it has left
 		r.node, r.since = 0, time.Now()
 		return unix.Close(fd)
@@ -187,7 +190,7 @@ func (a *Arrival) recoverSocket(f *File, fd, substitute int) error {
 		if g.marks[in.flow] = (&mark{arrives: true}); a.guests[g.owner] == nil {
 			a.guests[g.owner], g.moves = g, g.moves+1
 		}
-	} else if r := a.s.routes[in.flow]; r != nil && f.Owner == 0 && in.Reachable() {
+	} else if r := a.s.routes[in.flow]; r != nil && f.Owner == 0 && in.Reachable() && !in.Detached && !in.Sibling {
 		in.route, r.moving = r, true
 	}
 	a.sockets = append(a.sockets, in)
