@@ -157,8 +157,11 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 	}
 	forFamilies(t, "mtu", func(w *offloadTest) error {
 		w.data, w.cut = bytes.Repeat(w.data, 2)[:testSegments*1400], 1400
-		return errors.Join(w.check(setup, whole), w.check("ip route add A.9 dev va mtu 1400", ""),
-			w.check("ip route del A.9", whole), w.check("ip link set va mtu 1400", ""))
+		const halves = "va a9 A.1 x20"
+		err := errors.Join(w.check(setup, whole), w.check("ip route add A.9 dev va mtu 1400", halves),
+			w.check("ip route del A.9", whole))
+		w.now = w.now.Add(2 * mtuTime)
+		return errors.Join(err, w.check("ip link set va mtu 1400", halves))
 	})
 	forFamilies(t, "pilots", func(w *offloadTest) error {
 		if err := w.check(setup, whole); err != nil {
@@ -172,7 +175,7 @@ ip addr add B.1/LEN dev vb NODAD; ip neigh add B.9 dev vb lladdr 2:0:0:0:0:b9`
 		w.now = w.now.Add(2 * pathTime)
 		err := w.check("", whole)
 		w.data, w.cut = bytes.Repeat(w.data, 2)[:testSegments*1500], 1500 // larger segments need a new pilot, which does not fit
-		return errors.Join(err, w.check("", ""))
+		return errors.Join(err, w.check("", "va a9 A.1 x20"))
 	})
 	forFamilies(t, "long-header", func(w *offloadTest) error { // veth has 4 bytes more than that size
 		err := w.check(setup, whole)
