@@ -31,6 +31,8 @@ type EngineConfig struct {
 	// Dial opens a direct stream to the rexecd of a node, which passes it to Serve with the given type. If it returns
 	// errors.ErrUnsupported or is nil, the stream must go through the node daemons.
 	Dial func(ctx context.Context, n id.Node, connType byte) (net.Conn, error)
+	// StateDir survives a reboot. It may be empty.
+	StateDir string
 	// Links is steer.Config.Links.
 	Links *relay.Migrations
 	// OutageWithin is postcopy.Config.OutageWithin.
@@ -71,7 +73,12 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}, pending: map[*pending]bool{},
 		tunnels: map[id.Node]bool{}, host: sync.OnceValues(image.NewHost)}
 	e.pages = newPageService(e)
+	var saved string
+	if c.StateDir != "" {
+		saved = filepath.Join(c.StateDir, "forwarded-sockets")
+	}
 	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel, Links: c.Links,
+		SavedFile: saved, EndMark: keeper.EndMark,
 		Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}, OwnersDir: filepath.Join(c.RunDir, "owners"),
 		HostsDir: filepath.Join(c.RunDir, "socket-hosts"), OutageWithin: c.OutageWithin})
 	return e

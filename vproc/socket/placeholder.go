@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"cmp"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
@@ -44,4 +45,42 @@ func Guard(local netip.AddrPort) (int, error) {
 func IsRestored(fd int) bool {
 	free, _ := unix.GetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND)
 	return free != 0
+}
+
+// DescribePlaceholder returns what NewPlaceholder needs to replace a listener or UDP socket that reserves a port.
+func DescribePlaceholder(fd int) (*State, error) {
+	family, class, err := classify(fd)
+	own, failed := unix.Getsockname(fd)
+	peer, _ := unix.Getpeername(fd) // if it has one
+	s := &State{Family: int32(family), Protocol: unix.IPPROTO_UDP}
+	if class != classUDP {
+		s.Protocol, s.Listens, s.Backlog = unix.IPPROTO_TCP, true, 1
+	}
+	s.Local, _ = AddrOf(own).MarshalBinary() // never fails
+	s.Remote, _ = AddrOf(peer).MarshalBinary()
+	for g, o := range readOptions(fd, family, class) {
+		if g.refusal == "" {
+			s.Options = append(s.Options, o)
+		}
+	}
+	return s, cmp.Or(err, failed)
+}
+
+// NewPlaceholder creates the socket that DescribePlaceholder has described. A listener drops all packets.
+func (s *State) NewPlaceholder() (int, error) {
+	fd, err := s.Open()
+	if err == nil && s.Listens {
+		err = Deafen(fd)
+	}
+	if err == nil {
+		err = s.Make(fd)
+	}
+	if err == nil {
+		err = SetOptions(fd, s.Options) // Make has changed some
+	}
+	if err != nil {
+		_ = unix.Close(fd)
+		return -1, err
+	}
+	return fd, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -51,6 +52,7 @@ type guest struct {
 	moves    int             // that are under way
 	used     time.Time
 	answered time.Time // when the owner last answered a report
+	down     time.Time // when it last left the cluster
 }
 
 // mark is the part that a socket has in a move.
@@ -101,15 +103,20 @@ func (s *Steering) newGuest(owner id.Node, namespace *os.File) (*guest, error) {
 
 func (g *guest) connected() bool { return g.tunnel.conn != nil }
 
+// abandoned reports whether the owner has been away for so long that its connections are given up.
+func (g *guest) abandoned(now time.Time) bool {
+	return g.orphaned && now.Sub(g.down) > ownerTime && now.Sub(g.answered) > ownerTime
+}
+
 func (g *guest) hurry() { wake(g.urgent) }
 
 // keep reports until there has been nothing to report for long.
 func (s *Steering) keep(g *guest) {
 	for retry.Pause(g.ctx, connectTime) == nil {
 		s.mu.Lock()
-		connected := g.connected() || g.orphaned
+		wanted := !g.connected() && (!g.orphaned || len(g.claimed) > 0 && !g.abandoned(time.Now()))
 		s.mu.Unlock()
-		if !connected {
+		if wanted {
 			s.c.Connect(g.owner)
 		}
 		select {
@@ -165,8 +172,10 @@ func (s *Steering) report(g *guest) bool {
 	} else if g.orphaned {
 		g.tunnel = newTunnel() // what waits is for nobody
 	}
-	if g.orphaned {
+	if g.abandoned(time.Now()) {
 		g.reset(claims)
+	} else if g.orphaned {
+		g.reset(slices.DeleteFunc(slices.Clone(claims), func(f flow) bool { return !f.peerOnOwner() }))
 	}
 	if len(claims)+len(g.marks)+g.moves > 0 {
 		g.used = time.Now()

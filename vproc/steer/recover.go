@@ -67,6 +67,7 @@ func (s *Steering) recoverTables(keep *keeper.Client, found *recovery) error {
 		s.warnLost(s.recoverTransit(found, r, data, files))
 	})
 	s.replaceRestored()
+	s.warnSaved(s.loadRoutes())
 	errs[3], errs[4] = s.revive(found.Departures), s.awaitHosts()
 	return errors.Join(errs[:]...)
 }

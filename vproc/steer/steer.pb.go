@@ -857,6 +857,111 @@ func (x *StoredRelay) GetPackets() bool {
 	return false
 }
 
+// SavedRoutes is what an owner keeps across its reboot.
+type SavedRoutes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Routes        []*SavedRoute          `protobuf:"bytes,1,rep,name=routes,proto3" json:"routes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedRoutes) Reset() {
+	*x = SavedRoutes{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedRoutes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedRoutes) ProtoMessage() {}
+
+func (x *SavedRoutes) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedRoutes.ProtoReflect.Descriptor instead.
+func (*SavedRoutes) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *SavedRoutes) GetRoutes() []*SavedRoute {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+type SavedRoute struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Flow          []byte                 `protobuf:"bytes,1,opt,name=flow,proto3" json:"flow,omitempty"`               // as in a tunnel
+	User          uint32                 `protobuf:"varint,2,opt,name=user,proto3" json:"user,omitempty"`              // is charged for it
+	Placeholder   *socket.State          `protobuf:"bytes,3,opt,name=placeholder,proto3" json:"placeholder,omitempty"` // unless it is a connection
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedRoute) Reset() {
+	*x = SavedRoute{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedRoute) ProtoMessage() {}
+
+func (x *SavedRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedRoute.ProtoReflect.Descriptor instead.
+func (*SavedRoute) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SavedRoute) GetFlow() []byte {
+	if x != nil {
+		return x.Flow
+	}
+	return nil
+}
+
+func (x *SavedRoute) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *SavedRoute) GetPlaceholder() *socket.State {
+	if x != nil {
+		return x.Placeholder
+	}
+	return nil
+}
+
 var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
@@ -945,7 +1050,14 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x04type\x18\x04 \x01(\x05R\x04type\x12\x14\n" +
 	"\x05inode\x18\x05 \x01(\x04R\x05inode\x12\x16\n" +
 	"\x06shared\x18\x06 \x01(\bR\x06shared\x12\x18\n" +
-	"\apackets\x18\a \x01(\bR\apacketsB\x11Z\x0fssi/vproc/steerb\x06proto3"
+	"\apackets\x18\a \x01(\bR\apackets\"<\n" +
+	"\vSavedRoutes\x12-\n" +
+	"\x06routes\x18\x01 \x03(\v2\x15.ssi.steer.SavedRouteR\x06routes\"i\n" +
+	"\n" +
+	"SavedRoute\x12\x12\n" +
+	"\x04flow\x18\x01 \x01(\fR\x04flow\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\rR\x04user\x123\n" +
+	"\vplaceholder\x18\x03 \x01(\v2\x11.ssi.socket.StateR\vplaceholderB\x11Z\x0fssi/vproc/steerb\x06proto3"
 
 var (
 	file_vproc_steer_steer_proto_rawDescOnce sync.Once
@@ -959,7 +1071,7 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),             // 0: ssi.steer.File
 	(*Named)(nil),            // 1: ssi.steer.Named
@@ -969,28 +1081,32 @@ var file_vproc_steer_steer_proto_goTypes = []any{
 	(*Transit)(nil),          // 5: ssi.steer.Transit
 	(*StoredEnd)(nil),        // 6: ssi.steer.StoredEnd
 	(*StoredRelay)(nil),      // 7: ssi.steer.StoredRelay
-	(*socket.State)(nil),     // 8: ssi.socket.State
-	(*relaypb.Handover)(nil), // 9: ssi.relay.Handover
-	(*socket.Option)(nil),    // 10: ssi.socket.Option
+	(*SavedRoutes)(nil),      // 8: ssi.steer.SavedRoutes
+	(*SavedRoute)(nil),       // 9: ssi.steer.SavedRoute
+	(*socket.State)(nil),     // 10: ssi.socket.State
+	(*relaypb.Handover)(nil), // 11: ssi.relay.Handover
+	(*socket.Option)(nil),    // 12: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	8,  // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	10, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
 	4,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
 	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	9,  // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
-	8,  // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
-	10, // 6: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	11, // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
+	10, // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
+	12, // 6: ssi.steer.Named.options:type_name -> ssi.socket.Option
 	2,  // 7: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	10, // 8: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	12, // 8: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
 	0,  // 9: ssi.steer.Transit.files:type_name -> ssi.steer.File
 	3,  // 10: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
 	1,  // 11: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	9,  // 12: ssi.steer.SavedRoutes.routes:type_name -> ssi.steer.SavedRoute
+	10, // 13: ssi.steer.SavedRoute.placeholder:type_name -> ssi.socket.State
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -1004,7 +1120,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
