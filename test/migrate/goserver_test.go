@@ -49,6 +49,18 @@ print(u.build_opener(u.ProxyHandler({})).open("http://%s:8080").read().decode())
 		c.Must(1, "migrate", node, pid)
 		progress()
 	}
+
+	// A client on its new node finds it at the loopback address, and keeps it after a crash and further migrations.
+	c.StartJob(2, "client", keepAliveClient+"127.0.0.1")
+	for _, change := range []func(){func() {}, func() { c.KillDaemon(2, "rexecd") },
+		func() { c.Must(1, "migrate", "1", pid) }, func() { c.Must(1, "migrate", "2", pid) }} {
+		change()
+		c.Script(2, ": >/run/count")
+		c.WaitMatch(2, "cat /run/count", `^\.\.`)
+	}
+	c.Script(2, ": >/run/stop")
+	c.ExpectEqual("the number of local connections", c.WaitJob(2, "client"), "1")
+
 	// A lab's network is up before rexecd starts, and a packet in between would be answered with a reset.
 	c.Script(1, "nft 'table inet test { chain out { type filter hook output priority 0; tcp dport 8080 drop; }; }'")
 	before := len(c.History(1))

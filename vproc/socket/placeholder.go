@@ -41,6 +41,18 @@ func Guard(local netip.AddrPort) (int, error) {
 	return guard.fd, nil
 }
 
+// Reserve returns a listener that hears nothing. Unlike Guard, it fails if another socket listens at the address.
+func Reserve(local netip.AddrPort) (int, error) {
+	r := deaf(local)
+	r.setSocket(unix.SO_REUSEADDR, 1)
+	r.do("bind", func() error { return unix.Bind(r.fd, SockaddrOf(local)) })
+	if r.do("listen", func() error { return unix.Listen(r.fd, 1) }); r.err != nil {
+		_ = unix.Close(r.fd)
+		return -1, r.err
+	}
+	return r.fd, nil
+}
+
 // IsRestored reports whether a connection that has not been started comes from Make rather than from Placeholder.
 func IsRestored(fd int) bool {
 	free, _ := unix.GetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND)

@@ -220,6 +220,10 @@ func (d *Departure) endSockets(left bool) {
 		case l.guest != nil:
 			l.Mute(l.fd)
 			l.guest.release(l)
+		case r.guest != nil:
+			l.Mute(l.fd)
+			s.handOverLocal(l.flow, r)
+			_ = unix.Close(l.fd)
 		default:
 			l.Mute(l.fd)
 			r.moving, r.since = false, time.Now()

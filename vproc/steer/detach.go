@@ -74,6 +74,7 @@ func (l *leaving) checkPeer(group map[flow]*leaving) error {
 // forget ends the route of a detached socket that has left. The lock is held.
 func (s *Steering) forget(f flow) {
 	s.routes[f].queue.drain(&s.queued, func(packet) {})
+	s.setHolder(s.routes[f], nil) // a connection that began at a mirror may have one
 	s.removeRoute(f)
 }
 

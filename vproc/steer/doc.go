@@ -4,7 +4,7 @@
 // guest. A placeholder socket reserves the guest's port on the owner, so that the owner's kernel neither reassigns the
 // port nor sends resets. The owner captures the guest's packets with raw sockets, forwards them through a tunnel, and
 // transmits the replies. The guest is in a network namespace where every address is local, so it keeps its original
-// addresses. No node changes its routes or firewall.
+// addresses. No node changes its routes. Only an owner that reboots adds a firewall rule; see reboot.go.
 //
 // Packets of up to 64 KiB cross the tunnel whole. The owner gives them whole to its network device if no firewall or
 // IPsec policy needs to see the segments, and otherwise sends each segment through the IP layer.
@@ -17,11 +17,19 @@
 // substitute, and a link of package relay joins the two. Such relays also serve regular files and carry the traffic of
 // named unix(7) sockets. With a node of release e6d5524d, a migrating TCP connection takes the place of the link.
 //
+// A process that leaves a node for good takes its loopback and wildcard sockets into the target's own namespace, and
+// gets no new relays; see Departure.Detach.
+//
 // Everything survives a crash of the daemon; see Recover.
 //
 //	departure.go, arrival.go        the source and target of a migration
+//	leaving.go, group.go            a socket that leaves; sockets that must migrate together
+//	detach.go                       sockets that need no owner afterwards
+//	mirror.go                       guests' listeners on the host's loopback
+//	reboot.go                       routes across a reboot of the owner
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	offload.go, bypass.go           sending large packets whole; when that is allowed
+//	mtu.go                          splitting segments that are too large
 //	stock.go                        new sockets for an arrival
 //	guest.go, netns.go              claims and queued packets; the network namespace
 //	recover.go, *_records.go        taking over the sockets, relays and channels of a crashed daemon
@@ -34,9 +42,9 @@
 //	flow.go, packet.go, tunnel.go   flows, packets and tunnels
 //
 // There is one goroutine per raw socket, UDP placeholder, tcpRelay, and end of a file or of a named socket's channel.
-// Three goroutines serve the guests of each owner, one writes to each tunnel, and one expires stale routes. Close
-// waits for all of them. Steering.mu guards all tables and is acquired before tunnel.mu. Neither is held while waiting
-// for another node.
+// Three goroutines serve the guests of each owner, one writes to each tunnel, one expires stale routes, and one
+// expires saved routes. Close waits for all of them. Steering.mu guards all tables and is acquired before tunnel.mu.
+// Neither is held while waiting for another node.
 //
 // The package allows maxRoutes flows per owner, maxRelays TCP relays, maxQueued bytes per queue, and maxProxies
 // datagram senders that can receive replies. Users have shares of the flows, relays and queues. ICMP is not forwarded.

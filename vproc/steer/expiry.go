@@ -33,6 +33,9 @@ func (s *Steering) expireRoutes() {
 //
 // NodeDown misses the sockets that were migrating from or to the dead node, and claims that are read after it.
 func (s *Steering) expired(r *route, contact, now time.Time) bool {
+	if r.guest != nil { // see reportLocal
+		return false
+	}
 	silent := min(now.Sub(r.since), now.Sub(contact))
 	if death, died := s.deaths[r.node]; died && r.since.Sub(death) < lostTime {
 		return silent > lostTime

@@ -39,6 +39,9 @@ type guest struct {
 	label       *os.File      // the memory file in box
 	hasReleased bool          // label lists some sockets
 
+	local  map[flow]*route    // mirrors, and the connections that began there
+	recent map[flow]time.Time // the owner's loopback connections that no report may have listed yet
+
 	tunnel   *tunnel         // what is sent waits in it until it is connected
 	marks    map[flow]*mark  // sockets that are not simply here
 	queued   rate.Shares     // bytes in their queues
@@ -82,7 +85,7 @@ func (s *Steering) newGuest(owner id.Node, namespace *os.File) (*guest, error) {
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
 	g := &guest{netns: &netns{calls: make(chan func()), ctx: ctx}, owner: owner, moves: 1,
-		urgent: make(chan struct{}, 1), tunnel: newTunnel(),
+		urgent: make(chan struct{}, 1), tunnel: newTunnel(), local: map[flow]*route{}, recent: map[flow]time.Time{},
 		marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
 	s.c.Connect(owner)
 	made := make(chan error, 1)
@@ -152,6 +155,7 @@ func (s *Steering) report(g *guest) bool {
 			here[e.flow] = true
 		}
 	}
+	s.reportLocal(g, here)
 	var claims []flow
 	for f := range g.claimed { // the port of a listener is wanted again at once
 		if !here[f] && f.connection() && g.marks[f] == nil {
@@ -177,7 +181,7 @@ func (s *Steering) report(g *guest) bool {
 	} else if g.orphaned {
 		g.reset(slices.DeleteFunc(slices.Clone(claims), func(f flow) bool { return !f.peerOnOwner() }))
 	}
-	if len(claims)+len(g.marks)+g.moves > 0 {
+	if len(claims)+len(g.marks)+len(g.local)+g.moves > 0 {
 		g.used = time.Now()
 	} else if time.Since(g.used) > idleTime {
 		if g.connected() || g.orphaned {
@@ -226,6 +230,8 @@ func (s *Steering) takeFromSocket(g *guest, p packet) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch f := p.sender(); {
+	case p.protocol == unix.IPPROTO_TCP && g.local[f] != nil:
+		s.transmit(p)
 	case g.lost[f] && p.flags()&flagAck != 0:
 		g.send(signal(f, flagReset, binary.BigEndian.Uint32(p.inner[8:])))
 	case g.marks[f] == nil || !g.marks[f].arrives:
@@ -254,6 +260,7 @@ func (g *guest) deliver(p packet) {
 			delete(g.marks, p.receiver())
 		}
 		g.inject(p)
+	case !m.left.IsZero() && g.local[p.receiver()] != nil: // its listener has left, and the owner cannot help
 	case !m.left.IsZero():
 		g.tunnel.sendPacket(g.userOf(p.receiver()), frameReturn, p.all)
 	default:
@@ -282,7 +289,7 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if p, ok := parse(data); ok && kind == framePacket {
-			g.deliver(p)
+			g.deliverRemote(p)
 		} else if kind == frameUnknown {
 			g.reset(decodeFlows(data))
 		} else if kind == frameEnd {

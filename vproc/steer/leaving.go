@@ -136,6 +136,13 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 	if l.guest, err = s.guestWith(cookie); err != nil {
 		return err
 	}
+	if g := l.guest; g != nil && l.flow.connection() && g.local[l.flow] != nil {
+		if g.local[l.flow].moving {
+			return errors.New("the socket is being migrated")
+		}
+		l.guest, g.local[l.flow].moving = nil, true // this node is its owner
+		return nil
+	}
 	l.Detached = l.Detached && l.guest == nil // a guest does not depend on this node
 	if joined, err := s.joinSiblings(l); joined || err != nil {
 		return err
@@ -184,8 +191,10 @@ func (s *Steering) stay(l *leaving) {
 		m := g.marks[l.flow]
 		delete(g.marks, l.flow)
 		g.flush(m)
+	} else if r := s.routes[l.flow]; r.guest != nil {
+		r.moving, r.since = false, time.Now()
+		s.flush(r)
 	} else {
-		r := s.routes[l.flow]
 		s.removeRoute(l.flow)
 		s.flush(r)
 	}
@@ -194,7 +203,9 @@ func (s *Steering) stay(l *leaving) {
 // release gives the owner a socket back, and what that has not read. The lock is held.
 func (g *guest) release(l *leaving) {
 	m := g.marks[l.flow]
-	m.left = time.Now()
+	if m.left = time.Now(); l.Listens {
+		g.hurry() // to free the ports of its mirrors
+	}
 	g.tunnel.sendFlows(frameRelease, []flow{l.flow})
 	if l.UDP() {
 		tellAddresses(l.fd)

@@ -50,7 +50,7 @@ func (s *Steering) saveRoutes() error {
 	var errs error
 	for f, r := range s.routes {
 		saved, err := &SavedRoute{Flow: wire.Append(nil, f), User: r.uid}, error(nil)
-		if r.moving || f.peerOnOwner() {
+		if r.moving || r.guest != nil || f.peerOnOwner() {
 			continue
 		} else if !f.connection() {
 			err = sys.Control(r.holder, func(fd int) (err error) {

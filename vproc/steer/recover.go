@@ -61,7 +61,7 @@ func (s *Steering) recoverTables(keep *keeper.Client, found *recovery) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs [5]error
-	errs[0] = errors.Join(s.recoverSockets(keep), s.recoverRelays(keep, found.relays))
+	errs[0] = errors.Join(s.recoverSockets(keep), s.recoverLocal(), s.recoverRelays(keep, found.relays))
 	s.guards, errs[1] = keep.Records("guard-sockets", s.recoverGuard)
 	s.transits, errs[2] = keep.Records("migrating-sockets", func(r *keeper.Record, data []byte, files []*os.File) {
 		s.warnLost(s.recoverTransit(found, r, data, files))
@@ -203,6 +203,9 @@ func (s *Steering) setHolder(r *route, holder *os.File) {
 	s.warnLost(s.placeholders.Remove(r.holder))
 	_ = r.holder.Close() // if it has one
 	if r.holder = holder; holder != nil {
+		if r.guest != nil {
+			r.markHolder()
+		}
 		s.warnLost(s.placeholders.Add(holder))
 	}
 }
@@ -216,6 +219,9 @@ func (s *Steering) recoverRoute(holder *os.File) error {
 		v6only, _ := unix.GetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY)
 		local, err := unix.Getsockname(fd)
 		f, r.v6only = flow{Protocol: uint8(protocol), Local: endpointOf(socket.AddrOf(local))}, v6only == 1
+		if r.guest = s.markedGuest(fd); r.guest != nil {
+			r.node = 0
+		}
 		if !f.udp() && !usock.Listens(fd) && err == nil {
 			var peer unix.Sockaddr
 			peer, err = unix.Getpeername(fd)

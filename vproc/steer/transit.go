@@ -164,6 +164,8 @@ func (d *Departure) recoverSocket(f *File, fd int) error {
 		l.guest.marks[l.flow] = &mark{}
 	case f.Owner != 0: // its namespace is lost
 		return unix.Close(fd)
+	case r != nil && r.guest != nil:
+		r.moving = true
 	case r != nil && l.Detached: // another socket has the route
 		l.Sibling = true
 	case r != nil: // it has a placeholder, so it has left
