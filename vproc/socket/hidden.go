@@ -17,6 +17,8 @@ func (s *State) checkHidden(fd int) error {
 		return errors.New("the socket uses SO_ZEROCOPY, whose notification counter cannot be restored")
 	case s.Option(unix.SOL_SOCKET, unix.SO_TIMESTAMPING)&unix.SOF_TIMESTAMPING_OPT_ID != 0:
 		return errors.New("the socket uses SOF_TIMESTAMPING_OPT_ID, whose counter cannot be restored")
+	case !s.UDP() && sys.Events(fd, 0)&unix.POLLERR != 0: // reading it would clear it
+		return fmt.Errorf("the socket has an error that the process has not read; %w", ErrBusy)
 	case s.Connection != nil && s.Option(unix.SOL_TCP, unix.TCP_SAVE_SYN) != 0:
 		// A buffer that is too small leaves the packet in place.
 		if _, err := sys.Getsockopt(fd, unix.SOL_TCP, unix.TCP_SAVED_SYN, nil); err != nil {

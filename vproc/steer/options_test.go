@@ -128,7 +128,10 @@ func TestRefusedOptions(t *testing.T) {
 	testkit.Must(t, unix.Sendto(corked, []byte("x"), unix.MSG_MORE, &unix.SockaddrInet4{Port: 9, Addr: [4]byte{10, 1, 0, 1}}))
 	testkit.Must(t, unix.SetsockoptIPMreqn(member, unix.SOL_IP, unix.IP_ADD_MEMBERSHIP,
 		&unix.IPMreqn{Multiaddr: [4]byte{239, 0, 0, 1}, Ifindex: 1}))
-	sockets := map[string]int{"corked": corked, "multicast group": member,
+	reset, peer := n.connect("10.1.0.1", func(int) {})
+	testkit.Must(t, errors.Join(peer.(*net.TCPConn).SetLinger(0), peer.Close()))
+	testkit.Eventually(t, "the reset has arrived", func() bool { return sys.Events(reset, 0) != 0 })
+	sockets := map[string]int{"has an error": reset, "corked": corked, "multicast group": member,
 		"SO_ZEROCOPY":   setInt(t, tcp(), unix.SOL_SOCKET, unix.SO_ZEROCOPY, 1),
 		"OPT_ID":        setInt(t, udp(), unix.SOL_SOCKET, unix.SO_TIMESTAMPING, unix.SOF_TIMESTAMPING_OPT_ID),
 		"SO_MARK":       bindSocket(t, setInt(t, tcp(), unix.SOL_SOCKET, unix.SO_MARK, 7), "0.0.0.0:80"),
