@@ -39,7 +39,7 @@ func IsShadow(fd int) bool {
 func (s *State) Unshadow(shadow int) (int, error) {
 	defer func() { _ = unix.SetsockoptInt(shadow, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0) }()
 	fd, err := s.deafListener(func(r *repair) {
-		r.do("share the port", func() error { return unix.SetsockoptInt(shadow, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
+		_ = unix.SetsockoptInt(shadow, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) // else bind(2) fails
 		r.setSocket(unix.SO_REUSEADDR, 1) // its connections may be there already
 		r.setSocket(unix.SO_REUSEPORT, 1)
 	})

@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The tables cover every option that getsockopt(2) can read on Linux 6.12 to 7.3, at the levels SOL_SOCKET, IP, IPV6,
-// TCP and UDP. They omit statistics, second names of one setting, and options of raw sockets. See checkHidden for
-// state that cannot be read.
+// The table covers the options that getsockopt(2) can read at the levels SOL_SOCKET, IP, IPV6, TCP and UDP;
+// TestEveryOption in package steer compares it with the running kernel. It omits statistics, second names of one
+// setting, and options of raw sockets. See checkHidden for state that cannot be read.
 
 // Options that package unix lacks: asm-generic/socket.h and linux/tcp.h.
 const soRcvPriority, tcpRTOMaxMS, tcpRTOMinUS, tcpDelackMaxUS = 82, 44, 45, 46
@@ -127,7 +127,7 @@ const (
 )
 
 // isUsual reports whether an option of the group has the value of a new socket.
-func (g *optionGroup) isUsual(value []byte) bool {
+func (g optionGroup) isUsual(value []byte) bool {
 	if g.usual == empty {
 		return len(value) == 0
 	} else if g.usual > 0 {

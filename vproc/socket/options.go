@@ -57,11 +57,10 @@ func optionsOf(fd, family int, c class) (all []*Option, err error) {
 }
 
 // readOptions yields the options that must be described or refused.
-func readOptions(fd, family int, c class) iter.Seq2[*optionGroup, *Option] {
-	return func(yield func(*optionGroup, *Option) bool) {
+func readOptions(fd, family int, c class) iter.Seq2[optionGroup, *Option] {
+	return func(yield func(optionGroup, *Option) bool) {
 		value := make([]byte, valueSize)
-		for i := range optionTable {
-			g := &optionTable[i]
+		for _, g := range optionTable {
 			if g.class&c == 0 || g.level == unix.SOL_IPV6 && family != unix.AF_INET6 {
 				continue
 			}

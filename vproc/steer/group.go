@@ -23,7 +23,8 @@ func CheckGroup(departures ...*Departure) error {
 			if !l.taken {
 				continue
 			}
-			if inodes[l.inode], inodes[l.shadowInode] = true, true; !l.Sibling && (l.Detached || group[l.flow] == nil) {
+			inodes[l.inode], inodes[l.shadowInode] = true, true
+			if !l.Sibling && (l.Detached || group[l.flow] == nil) {
 				group[l.flow] = l
 			}
 		}

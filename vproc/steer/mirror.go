@@ -105,7 +105,8 @@ func (s *Steering) deliverLocal(r *route, p packet) {
 	g, f := r.guest, p.receiver()
 	if g.local[f] == nil {
 		_, recent := g.recent[f]
-		if recent || g.claimed[f] || g.marks[f] != nil || s.routes[f] != nil || !s.routeUsers.Allows(r.uid, maxRoutes) {
+		taken := recent || g.claimed[f] || g.marks[f] != nil || s.routes[f] != nil
+		if taken || !s.routeUsers.Allows(r.uid, maxRoutes) {
 			return
 		}
 		s.addLocal(g, f, r.uid)
