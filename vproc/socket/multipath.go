@@ -40,7 +40,7 @@ func (s *State) Unshadow(shadow int) (int, error) {
 	defer func() { _ = unix.SetsockoptInt(shadow, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0) }()
 	fd, err := s.deafListener(func(r *repair) {
 		_ = unix.SetsockoptInt(shadow, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) // else bind(2) fails
-		r.setSocket(unix.SO_REUSEADDR, 1) // its connections may be there already
+		r.setSocket(unix.SO_REUSEADDR, 1)                                     // its connections may be there already
 		r.setSocket(unix.SO_REUSEPORT, 1)
 	})
 	if err == nil {

@@ -115,7 +115,7 @@ func (a *Arrival) restoreSibling(in *arriving, owner id.Node) (err error) {
 
 // link records a restored socket that others of its group may depend on.
 func (s *Steering) link(in *arriving, owner id.Node) {
-	if !in.Detached && !(in.Listens && in.SharesPort()) {
+	if !in.Detached && (!in.Listens || !in.SharesPort()) {
 		return
 	}
 	s.mu.Lock()

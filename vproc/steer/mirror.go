@@ -187,7 +187,7 @@ func (s *Steering) recoverLocal() error {
 		own[e.flow] = true
 	}
 	for _, e := range all {
-		f := e.flow.reversed()
+		f := e.reversed()
 		if r := mirrors[f.Local]; r != nil && e.state != unix.BPF_TCP_TIME_WAIT && !own[f] && s.routes[f] == nil {
 			s.addLocal(r.guest, f, r.uid)
 		}
