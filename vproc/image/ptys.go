@@ -131,7 +131,7 @@ func reopenMaster(r *Restorer, f *File) (int, error) {
 	return fd, err
 }
 
-func resys.OpenPtySlave(r *Restorer, f *File) (int, error) {
+func reopenSlave(r *Restorer, f *File) (int, error) {
 	master, err := r.common(CommonKey{Pty: true, Number: uint32(f.Values[0])})
 	if err != nil {
 		return -1, err

@@ -119,7 +119,7 @@ func (m *source) prepare(eng *Engine) (err error) {
 	if m.files, err = eng.steering.Depart(int(m.PID), m.To); err != nil {
 		return err
 	}
-	m.files.Cache = m.Call != nil && m.Call.Perf
+	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job
 	if m.Call != nil {
 		return nil
 	}
