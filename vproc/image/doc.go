@@ -18,6 +18,7 @@
 //	postcopy.go   memory that may arrive after the process continues
 //	set.go        resources shared by several processes
 //	xsave.go      registers of another processor; also instructions.go, loader.go and vdso.go
+//	vdsocopy.go   the vDSO of another kernel
 //	huge.go       special cases for hugetlbfs memory, which is otherwise handled like unlinked files
 //	cfs.go        special cases for CFS files
 //	locks.go      locks on CFS files
@@ -28,7 +29,7 @@
 // lock.
 //
 // Only x86-64 is supported. A process may have maxChildren children, a description of maxHead bytes, and timer IDs up
-// to maxTimer. Restoring requires the same kernel, and a CPU with all features of the previous one.
+// to maxTimer. Restoring requires a CPU with all features of the previous one.
 //
 // The package must never restore an image written by a non-root user, because the image determines the process's
 // credentials. It must never act as root on information that only the process supplied, give the process a file

@@ -7,6 +7,9 @@ import "sync/atomic"
 type Host struct {
 	machine         *Machine // what programs have found out about it, and rely on
 	vdso            []byte   // unchanged; nil if there is none
+	kernelAreas     []*Area  // of this process
+	vdsoSymbols     *vdsoSymbols
+	vdsoError       error // why there are no vdsoSymbols
 	clockPatch      clockPatch
 	masterOfFilters bool
 
@@ -23,11 +26,16 @@ const (
 
 // NewHost examines this machine.
 func NewHost() (*Host, error) {
-	vdso, err := ownVdso()
+	areas, err := kernelAreas()
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{vdso: vdso, clockPatch: findClockPatch(vdso), masterOfFilters: masterOfFilters()}
+	vdso, err := ownVdso(areas)
+	if err != nil {
+		return nil, err
+	}
+	h := &Host{vdso: vdso, kernelAreas: areas, clockPatch: findClockPatch(vdso), masterOfFilters: masterOfFilters()}
+	h.vdsoSymbols, h.vdsoError = parseVdso(vdso)
 	h.buffers = make(chan []byte, keptBuffers)
 	h.machine, err = thisMachine(vdso)
 	return h, err

@@ -61,6 +61,8 @@ type Process struct {
 	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
 	UsesTiles     bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
+	VdsoText      []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
+	VdsoCopy      uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -331,6 +333,20 @@ func (x *Process) GetProvisional() bool {
 		return x.Provisional
 	}
 	return false
+}
+
+func (x *Process) GetVdsoText() []byte {
+	if x != nil {
+		return x.VdsoText
+	}
+	return nil
+}
+
+func (x *Process) GetVdsoCopy() uint64 {
+	if x != nil {
+		return x.VdsoCopy
+	}
+	return 0
 }
 
 // Child is one that stays where it is.
@@ -629,6 +645,7 @@ type Thread struct {
 	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"`                   // of seccomp, beside that of the gate: struct sock_filter; the eldest first
 	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`                    // nanoseconds of a relative time limit that had passed at Process.realtime
 	VdsoCode      []byte                 `protobuf:"bytes,19,opt,name=vdso_code,json=vdsoCode,proto3" json:"vdso_code,omitempty"` // what precedes its next instruction, if that is in the vDSO
+	InVdso        bool                   `protobuf:"varint,20,opt,name=in_vdso,json=inVdso,proto3" json:"in_vdso,omitempty"`      // it is in a call of the vDSO, possibly beneath a signal handler
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -794,6 +811,13 @@ func (x *Thread) GetVdsoCode() []byte {
 		return x.VdsoCode
 	}
 	return nil
+}
+
+func (x *Thread) GetInVdso() bool {
+	if x != nil {
+		return x.InVdso
+	}
+	return false
 }
 
 type Credentials struct {
@@ -1077,7 +1101,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xec\v\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xa6\f\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1115,7 +1139,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\acontext\x18< \x01(\rR\acontext\x12\x1d\n" +
 	"\n" +
 	"uses_tiles\x18= \x01(\bR\tusesTiles\x12 \n" +
-	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
+	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x12\x1b\n" +
+	"\tvdso_text\x18F \x01(\fR\bvdsoText\x12\x1b\n" +
+	"\tvdso_copy\x18G \x01(\x04R\bvdsoCopy\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1153,7 +1179,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eXsaveComponent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\rR\x04size\"\xf0\x04\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\x89\x05\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1183,7 +1209,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"securebits\x12\x18\n" +
 	"\afilters\x18\x12 \x03(\fR\afilters\x12\x16\n" +
 	"\x06waited\x18\x11 \x01(\x03R\x06waited\x12\x1b\n" +
-	"\tvdso_code\x18\x13 \x01(\fR\bvdsoCode\x1a;\n" +
+	"\tvdso_code\x18\x13 \x01(\fR\bvdsoCode\x12\x17\n" +
+	"\ain_vdso\x18\x14 \x01(\bR\x06inVdso\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcf\x01\n" +

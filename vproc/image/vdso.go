@@ -18,12 +18,17 @@ const (
 	buildIDNote = "\x03\x00\x00\x00GNU\x00"
 )
 
-// ownVdso returns the vDSO of this process, or nil if it has none.
-func ownVdso() ([]byte, error) {
+// kernelAreas returns the areas of this process that the kernel has made: the vDSO and its data.
+func kernelAreas() ([]*Area, error) {
 	areas, err := areasOf(os.Getpid(), "maps")
-	i := slices.IndexFunc(areas, func(a area) bool { return a.Kernels == "[vdso]" })
+	return slices.DeleteFunc(described(areas), func(a *Area) bool { return !a.ofKernel() }), err
+}
+
+// ownVdso returns the vDSO among the areas of this process, or nil if it has none.
+func ownVdso(areas []*Area) ([]byte, error) {
+	i := slices.IndexFunc(areas, (*Area).isVdso)
 	if i < 0 {
-		return nil, err
+		return nil, nil
 	}
 	memory, err := os.Open("/proc/self/mem")
 	if err != nil {
@@ -55,11 +60,11 @@ func buildID(text []byte) []byte {
 // codeBefore returns the bytes of an unchanged vDSO that precede a thread's next instruction, or nil if the thread is
 // elsewhere.
 func (p *Process) codeBefore(t *Thread, text []byte) []byte {
-	i := slices.IndexFunc(p.Areas, func(a *Area) bool { return a.Kernels == "[vdso]" })
-	if i < 0 {
+	vdso := p.vdsoArea()
+	if vdso == nil {
 		return nil
 	}
-	if at := t.instruction() - p.Areas[i].Start; at >= maxPatch && at <= uint64(len(text)) {
+	if at := t.instruction() - vdso.Start; at >= maxPatch && at <= uint64(len(text)) {
 		return text[at-maxPatch : at]
 	}
 	return nil
@@ -67,21 +72,26 @@ func (p *Process) codeBefore(t *Thread, text []byte) []byte {
 
 // takeVdsoPositions records what checkVdso needs. It follows all steps that change a thread's registers.
 func (s *Snapshot) takeVdsoPositions() error {
-	for _, t := range s.Threads {
-		t.VdsoCode = s.codeBefore(t, s.host.vdso)
+	for i, t := range s.Threads {
+		t.VdsoCode, t.InVdso = s.codeBefore(t, s.host.vdso), s.p.Threads[i].InVdso
+	}
+	if s.VdsoCopy = s.p.VdsoCopy(); s.VdsoCopy == 0 {
+		s.VdsoText = s.host.vdso
 	}
 	return nil
 }
 
-// checkVdso fails unless the process can use the vDSO of the machine here.
+// checkVdso fails unless the process can use the vDSO of this machine, and adapts the description to it.
 func (r *Restorer) checkVdso() error {
 	here := r.host.machine
 	if bytes.Equal(here.Vdso, r.Machine.Vdso) {
 		return nil
 	}
 	if len(here.VdsoId) == 0 || !bytes.Equal(here.VdsoId, r.Machine.VdsoId) {
-		return fmt.Errorf("it ran on Linux %s, whose vDSO differs from that of Linux %s here; use the same kernel",
-			r.Machine.Kernel, here.Kernel)
+		if err := r.changeKernel(); err != nil {
+			return fmt.Errorf("it ran on Linux %s, and this is Linux %s: %w", r.Machine.Kernel, here.Kernel, err)
+		}
+		return nil
 	}
 	for _, t := range r.Threads {
 		if !bytes.Equal(t.VdsoCode, r.codeBefore(t, r.host.vdso)) {

@@ -5,6 +5,8 @@
 // registers and signal mask and return to the interrupted code. The tracer can therefore die at any time, leaving only
 // one extra mapping in the process. After Release, interrupted calls continue with their remaining timeout (sleep.go).
 //
+// Seize stops threads outside of the vDSO's functions if it can, so that the process can change kernels (vdso.go).
+//
 // Occupy is the alternative for a process that is about to be replaced by another. An occupied process may lose
 // all its memory, and dies with its tracer.
 //

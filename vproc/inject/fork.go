@@ -30,11 +30,11 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 	}
 	parent := t.p
 	p := &Process{PID: int(pid), Stopped: parent.Stopped, heard: map[int]unix.WaitStatus{}, code: parent.code,
-		covered: parent.covered, scratch: parent.scratch, room: parent.room}
+		covered: parent.covered, scratch: parent.scratch, room: parent.room, vdsoCopy: parent.vdsoCopy}
 	if ws, early := parent.heard[p.PID]; early {
 		p.heard[p.PID] = ws
 	}
-	child := &Thread{TID: p.PID, p: p}
+	child := &Thread{TID: p.PID, InVdso: t.InVdso, p: p}
 	p.Threads = []*Thread{child}
 	if p.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		_ = unix.Kill(p.PID, unix.SIGKILL)

@@ -14,7 +14,7 @@ import (
 // on its stack.
 const (
 	detour     = "\x0f\x05\x5f\x5a\x41\x5a\xc2\x90\x00" // SYSCALL; POPQ DI; POPQ DX; POPQ R10; RET $144
-	detourRoom = trampolineSize + 16                    // from its start to the end of the vDSO
+	detourRoom = trampolineSize + linkSize              // from its start to the end of the vDSO
 )
 
 type detourFrame struct {
@@ -77,6 +77,7 @@ func (r *Registers) timed() bool {
 // WaitOn is for an occupied process whose threads were given the Registers and Waited of others, so long ago. Calls
 // with a time limit go on with the rest of that. vdso is where that ends.
 func (p *Process) WaitOn(vdso uint64, passed time.Duration) {
+	vdso = cmp.Or(p.vdsoCopy, vdso)
 	p.placeDetour(vdso) // a handler may return there
 	for _, t := range p.Threads {
 		r := &t.Registers

@@ -44,7 +44,7 @@ func (p *Process) Occupy(at uint64) error {
 	}
 	vdso, covered := p.code, p.covered
 	p.moveCode(at, nil)
-	p.occupied, p.scratch, p.room = true, at+codeSize, WorkshopSize-codeSize
+	p.occupied, p.scratch, p.room, p.vdsoCopy = true, at+codeSize, WorkshopSize-codeSize, 0
 	if err := p.hold(); err != nil {
 		return err
 	}
