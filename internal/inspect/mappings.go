@@ -23,6 +23,11 @@ type Mapping struct {
 	Start, End uint64
 	// Private is false if the process cannot have pages of its own there, because it has never written to it.
 	Private bool
+	// HasPolicy reports whether it has a NUMA policy.
+	HasPolicy bool
+	// MayShareTables is false if only the threads of the process use its address space, descriptor table and
+	// working directory. It is no property of the mapping, but asking for it separately would take longer.
+	MayShareTables bool
 
 	flags uint64
 }
@@ -45,25 +50,52 @@ func (m Mapping) Flags() (names []string, ok bool) {
 // Mappings returns those of a process in ascending order, without [vsyscall].
 func (in *Inspector) Mappings(pid int) (all []Mapping, err error) {
 	err = each(in.mappings, pid, func(start, end, flags uint64) {
-		all = append(all, Mapping{Start: start &^ 1, End: end, Private: start&1 != 0, flags: flags})
+		all = append(all, Mapping{Start: start &^ 1, End: end &^ 3, Private: start&1 != 0, HasPolicy: end&1 != 0,
+			MayShareTables: end&2 != 0, flags: flags})
 	})
 	return all, err
 }
 
 // mappings returns the equivalent of
 //
-//	if (vma)
-//		write(vma->vm_start | !!vma->anon_vma, vma->vm_end, vma->vm_flags);
+//	if (vma && task)
+//		write(vma->vm_start | !!vma->anon_vma, vma->vm_end | !!vma->vm_policy | shares << 1, vma->vm_flags);
 func (a *assembler) mappings() asm.Instructions {
 	const of = "vm_area_struct"
-	return asm.Instructions{
+	policy := asm.Mov.Imm(asm.R1, 0)
+	if offset, err := Offset(a.types, of, "vm_policy"); err == nil { // it needs CONFIG_NUMA
+		policy = asm.LoadMem(asm.R1, object, offset, asm.DWord)
+	}
+	return slices.Concat(asm.Instructions{
 		a.member(object, arguments, "bpf_iter__task_vma", "vma", asm.DWord), asm.JEq.Imm(object, 0, "skip"),
+		a.member(task, arguments, "bpf_iter__task_vma", "task", asm.DWord), asm.JEq.Imm(task, 0, "skip"),
 		a.member(asm.R0, object, of, "vm_start", asm.DWord),
 		a.member(asm.R1, object, of, "anon_vma", asm.DWord), asm.JEq.Imm(asm.R1, 0, "unwritten"),
 		asm.Or.Imm(asm.R0, 1),
 		put(0, asm.R0, asm.DWord).WithSymbol("unwritten"),
-		a.member(asm.R0, object, of, "vm_end", asm.DWord), put(8, asm.R0, asm.DWord),
 		a.member(asm.R0, object, of, "vm_flags", asm.DWord), put(16, asm.R0, asm.DWord),
+		a.member(asm.R0, object, of, "vm_end", asm.DWord),
+		policy, asm.JEq.Imm(asm.R1, 0, "tables"), asm.Or.Imm(asm.R0, 1),
+	}, a.sharesTables(), asm.Instructions{put(8, asm.R0, asm.DWord).WithSymbol("alone")})
+}
+
+// sharesTables begins at "tables", and either sets bit 1 of R0 or jumps to "alone". The iterator itself is one user of
+// the address space.
+//
+//	n = task->signal->nr_threads;
+//	shares = task->files->count > n || task->fs->users > n || task->mm->mm_users > n + 1;
+func (a *assembler) sharesTables() asm.Instructions {
+	const of = "task_struct"
+	return asm.Instructions{
+		a.member(asm.R2, task, of, "signal", asm.DWord).WithSymbol("tables"),
+		a.member(asm.R2, asm.R2, "signal_struct", "nr_threads", asm.Word),
+		a.member(asm.R1, task, of, "files", asm.DWord), a.member(asm.R1, asm.R1, "files_struct", "count", asm.Word),
+		asm.JGT.Reg(asm.R1, asm.R2, "shares"),
+		a.member(asm.R1, task, of, "fs", asm.DWord), a.member(asm.R1, asm.R1, "fs_struct", "users", asm.Word),
+		asm.JGT.Reg(asm.R1, asm.R2, "shares"),
+		a.member(asm.R1, task, of, "mm", asm.DWord), a.member(asm.R1, asm.R1, "mm_struct", "mm_users", asm.Word),
+		asm.Add.Imm(asm.R2, 1), asm.JLE.Reg(asm.R1, asm.R2, "alone"),
+		asm.Or.Imm(asm.R0, 2).WithSymbol("shares"),
 	}
 }
 

@@ -164,13 +164,15 @@ func InMounts(pid int, f func() error) error {
 	})
 }
 
-// Owner is the process that gets the signals of a file (fcntl(2)), or 0 for none, a thread or a group.
-func Owner(fd int) int {
-	const process = 1 // F_OWNER_PID
-	var owner struct{ kind, pid int32 }
+// Kinds of the owner of a file: F_OWNER_TID and F_OWNER_PID. The third is a process group.
+const OwnerThread, OwnerProcess = 0, 1
+
+// Owner returns who gets the signals of a file (F_GETOWN_EX in fcntl(2)). id is 0 if nobody does.
+func Owner(fd int) (kind, id int32, err error) {
+	var owner struct{ kind, id int32 }
 	_, _, e := unix.Syscall(unix.SYS_FCNTL, uintptr(fd), unix.F_GETOWN_EX, uintptr(unsafe.Pointer(&owner)))
-	if e != 0 || owner.kind != process {
-		return 0
+	if e != 0 {
+		return 0, 0, e
 	}
-	return int(owner.pid)
+	return owner.kind, owner.id, nil
 }

@@ -86,8 +86,8 @@ a, b = socket.socketpair(); s.pthread_sigmask(s.SIG_BLOCK, [s.SIGIO]); fcntl.fcn
 for owner in sys.stdin:
     fcntl.fcntl(a, fcntl.F_SETOWN, int(owner)) if owner.strip() else b.send(b"x")
     print(bool(s.sigtimedwait([s.SIGIO], 0)))'; `
-	c.ExpectStatus(harness.Nobody(), harness.DialogPrelude+async+"ask $P; ask; for n in 2 3 1; do migrate $n $P >/dev/null; ask; done; ask 0; migrate 3 $P; end",
-		0, "^False\n(True\n){4}False\nstatus 0\n$", `^migrate: .* it uses signal-driven I/O \(O_ASYNC\)\n$`)
+	c.ExpectStatus(harness.Nobody(), harness.DialogPrelude+async+"ask $P; ask; for n in 2 3 1; do migrate $n $P >/dev/null; ask; done; ask 1; migrate 3 $P; end",
+		0, "^False\n(True\n){4}False\nstatus 0\n$", `^migrate: .* it sends its signals to another process or a group, 1 \(F_SETOWN\)\n$`)
 	for _, w := range workloads {
 		if w.long && !allMoves() {
 			continue

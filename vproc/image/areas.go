@@ -12,10 +12,10 @@ import (
 // area is an Area as /proc tells of it.
 type area struct {
 	*Area
-	file    string // device and inode
-	name    string
-	written uint64 // bytes of the pages of its own; an upper limit unless it was read from smaps
-	keyed   bool   // by pkey_mprotect(2)
+	file      string // device and inode
+	name      string
+	written   uint64 // bytes of the pages of its own; an upper limit unless it was read from smaps
+	hasPolicy bool   // of NUMA; known only to the Inspector
 }
 
 // inode returns the number of the mapped file's inode, or 0.
@@ -39,7 +39,8 @@ func parseAreas(text string) (all []area) {
 			kB, _ := strconv.ParseUint(strings.Trim(rest, " kB\n"), 10, 64) // the kernel has written it
 			all[len(all)-1].written += kB << 10
 		case "ProtectionKey:":
-			all[len(all)-1].keyed = !strings.HasSuffix(rest, " 0\n")
+			key, _ := strconv.ParseUint(strings.TrimSpace(rest), 10, 32) // the kernel has written it
+			all[len(all)-1].Key = uint32(key)
 		case "VmFlags:":
 			all[len(all)-1].Flags = strings.Fields(rest)
 		}
@@ -88,6 +89,7 @@ func (s *Snapshot) inspectAreas() []area {
 		if m.Private {
 			a.written = a.size()
 		}
+		a.hasPolicy, s.mayShareTables = m.HasPolicy, s.mayShareTables || m.MayShareTables
 	}
 	return all
 }

@@ -12,18 +12,20 @@
 // entry per kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters and cgroup limits. In
 // addition:
 //
-//	stream.go     the stream format
-//	others.go     which other processes have a file
-//	precopy.go    memory sent before the process is frozen
-//	postcopy.go   memory that may arrive after the process continues
-//	set.go        resources shared by several processes
-//	xsave.go      registers of another processor; also instructions.go, loader.go and vdso.go
-//	vdsocopy.go   the vDSO of another kernel
-//	huge.go       special cases for hugetlbfs memory, which is otherwise handled like unlinked files
-//	cfs.go        special cases for CFS files
-//	locks.go      locks on CFS files
-//	writes.go     unsynced and failed writes to CFS files
-//	shared.go     memory shared between nodes
+//	stream.go       the stream format
+//	others.go       which other processes have a file
+//	precopy.go      memory sent before the process is frozen
+//	postcopy.go     memory that may arrive after the process continues
+//	set.go          resources shared by several processes
+//	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
+//	vdsocopy.go     the vDSO of another kernel
+//	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files
+//	cfs.go          special cases for CFS files
+//	locks.go        locks on CFS files
+//	mappedlocks.go  locks that mappings hold
+//	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
+//	writes.go       unsynced and failed writes to CFS files
+//	shared.go       memory shared between nodes
 //
 // Calls for a frozen process must come from the thread that seized it. The package has no goroutines; Commons has a
 // lock.

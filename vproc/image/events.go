@@ -3,16 +3,12 @@ package image
 import (
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
-	"ssi/internal/sys"
 	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 )
 
 // anonymous recognises a kind that has no inode of its own.
@@ -79,41 +75,6 @@ func finishTimerfd(r *Restorer, f *File, b *inject.Batch) error {
 	b.Call("set a timerfd", unix.SYS_TIMERFD_SETTIME, f.first(), 0, later(f.Data, r.passed(), time.Nanosecond), 0)
 	if ticks := f.Values[1]; ticks != 0 {
 		b.Call("set a timerfd", unix.SYS_IOCTL, f.first(), setTicks, inject.Bytes(ticks))
-	}
-	return nil
-}
-
-// Values of an epoll are descriptor, events and data of each file that it watches.
-
-func describeEpoll(s *Snapshot, f *openFile) error {
-	if f.Passed {
-		return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
-	}
-	for line := range strings.Lines(string(f.info)) {
-		var fd, events, data uint64
-		if _, err := fmt.Sscanf(line, "tfd: %d events: %x data: %x", &fd, &events, &data); err != nil {
-			continue
-		}
-		if !sys.Watches(s.p.PID, f.fd, int(fd)) {
-			return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", fd)
-		}
-		f.Values = append(f.Values, fd, events, data)
-	}
-	return sharedWith(s.others.sharer(f))
-}
-
-func reopenEpoll(r *Restorer, _ *File) (int, error) {
-	return r.keep(unix.EpollCreate1(unix.EPOLL_CLOEXEC))
-}
-
-func finishEpoll(_ *Restorer, f *File, b *inject.Batch) error {
-	if len(f.Values)%3 != 0 {
-		return ErrDamaged
-	}
-	for w := range slices.Chunk(f.Values, 3) {
-		event := append(inject.Bytes(uint32(w[1])), inject.Bytes(w[2])...)
-		b.Call(fmt.Sprintf("add descriptor %d to epoll", w[0]), unix.SYS_EPOLL_CTL, f.first(),
-			unix.EPOLL_CTL_ADD, w[0], event)
 	}
 	return nil
 }

@@ -247,6 +247,7 @@ type File struct {
 	Parcels       []*Parcel              `protobuf:"bytes,13,rep,name=parcels,proto3" json:"parcels,omitempty"`
 	Common        uint32                 `protobuf:"varint,20,opt,name=common,proto3" json:"common,omitempty"` // as of Inode
 	Passed        bool                   `protobuf:"varint,14,opt,name=passed,proto3" json:"passed,omitempty"` // it is only on its way through a socket: its descriptor is closed when it has been sent again
+	Owner         *Owner                 `protobuf:"bytes,70,opt,name=owner,proto3" json:"owner,omitempty"`    // from version 5 on: see sigio.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +387,74 @@ func (x *File) GetPassed() bool {
 	return false
 }
 
+func (x *File) GetOwner() *Owner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+// Owner is struct f_owner_ex, and the signal of F_SETSIG.
+type Owner struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          int32                  `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Pid           int32                  `protobuf:"varint,2,opt,name=pid,proto3" json:"pid,omitempty"`
+	Signal        int32                  `protobuf:"varint,3,opt,name=signal,proto3" json:"signal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Owner) Reset() {
+	*x = Owner{}
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Owner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Owner) ProtoMessage() {}
+
+func (x *Owner) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Owner.ProtoReflect.Descriptor instead.
+func (*Owner) Descriptor() ([]byte, []int) {
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Owner) GetKind() int32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *Owner) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Owner) GetSignal() int32 {
+	if x != nil {
+		return x.Signal
+	}
+	return 0
+}
+
 // Parcel is the files that come with one of the pieces in a socket.
 type Parcel struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -397,7 +466,7 @@ type Parcel struct {
 
 func (x *Parcel) Reset() {
 	*x = Parcel{}
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -409,7 +478,7 @@ func (x *Parcel) String() string {
 func (*Parcel) ProtoMessage() {}
 
 func (x *Parcel) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -422,7 +491,7 @@ func (x *Parcel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parcel.ProtoReflect.Descriptor instead.
 func (*Parcel) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Parcel) GetPiece() uint32 {
@@ -453,7 +522,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -465,7 +534,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -478,7 +547,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Lock) GetKind() string {
@@ -551,7 +620,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x04home\x18\x13 \x01(\rR\x04home\x12\x14\n" +
 	"\x05alias\x18\x14 \x01(\tR\x05alias\x12\x1f\n" +
 	"\vwrite_error\x18\x15 \x01(\rR\n" +
-	"writeError\"\x84\x04\n" +
+	"writeError\"\xac\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -568,10 +637,15 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12+\n" +
 	"\aparcels\x18\r \x03(\v2\x11.ssi.image.ParcelR\aparcels\x12\x16\n" +
 	"\x06common\x18\x14 \x01(\rR\x06common\x12\x16\n" +
-	"\x06passed\x18\x0e \x01(\bR\x06passed\x1a>\n" +
+	"\x06passed\x18\x0e \x01(\bR\x06passed\x12&\n" +
+	"\x05owner\x18F \x01(\v2\x10.ssi.image.OwnerR\x05owner\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"@\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"E\n" +
+	"\x05Owner\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\x05R\x04kind\x12\x10\n" +
+	"\x03pid\x18\x02 \x01(\x05R\x03pid\x12\x16\n" +
+	"\x06signal\x18\x03 \x01(\x05R\x06signal\"@\n" +
 	"\x06Parcel\x12\x14\n" +
 	"\x05piece\x18\x01 \x01(\rR\x05piece\x12 \n" +
 	"\vdescriptors\x18\x02 \x03(\x05R\vdescriptors\"\x86\x01\n" +
@@ -595,25 +669,27 @@ func file_vproc_image_files_proto_rawDescGZIP() []byte {
 	return file_vproc_image_files_proto_rawDescData
 }
 
-var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_vproc_image_files_proto_goTypes = []any{
 	(*Inode)(nil),         // 0: ssi.image.Inode
 	(*File)(nil),          // 1: ssi.image.File
-	(*Parcel)(nil),        // 2: ssi.image.Parcel
-	(*Lock)(nil),          // 3: ssi.image.Lock
-	nil,                   // 4: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 5: ssi.socket.Option
+	(*Owner)(nil),         // 2: ssi.image.Owner
+	(*Parcel)(nil),        // 3: ssi.image.Parcel
+	(*Lock)(nil),          // 4: ssi.image.Lock
+	nil,                   // 5: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 6: ssi.socket.Option
 }
 var file_vproc_image_files_proto_depIdxs = []int32{
-	4, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	3, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
-	5, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
-	2, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
+	4, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
+	6, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
+	3, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
+	2, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_files_proto_init() }
@@ -627,7 +703,7 @@ func file_vproc_image_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_files_proto_rawDesc), len(file_vproc_image_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

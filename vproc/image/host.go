@@ -1,6 +1,9 @@
 package image
 
-import "sync/atomic"
+import (
+	"os"
+	"sync/atomic"
+)
 
 // Host has the facts about this machine that stay the same while it runs, and buffers for images. A daemon keeps one,
 // so that no process is frozen while they are determined. It is safe for concurrent use.
@@ -12,6 +15,8 @@ type Host struct {
 	vdsoError       error // why there are no vdsoSymbols
 	clockPatch      clockPatch
 	masterOfFilters bool
+	loginUser       *uint32 // that of this process, as the following
+	sessionKeyring  bool
 
 	buffers    chan []byte                // free ones
 	lastMounts atomic.Pointer[mountFacts] // most processes have the same mounts
@@ -36,6 +41,7 @@ func NewHost() (*Host, error) {
 	}
 	h := &Host{vdso: vdso, kernelAreas: areas, clockPatch: findClockPatch(vdso), masterOfFilters: masterOfFilters()}
 	h.vdsoSymbols, h.vdsoError = parseVdso(vdso)
+	h.loginUser, h.sessionKeyring = loginUserOf(os.Getpid()), hasSessionKeyring()
 	h.buffers = make(chan []byte, keptBuffers)
 	h.machine, err = thisMachine(vdso)
 	return h, err

@@ -25,46 +25,101 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Keyring describes the session keyring: see keyrings.go.
+type Keyring int32
+
+const (
+	Keyring_NONE         Keyring = 0
+	Keyring_WITHOUT_USER Keyring = 1
+	Keyring_WITH_USER    Keyring = 2 // it has a link to the user keyring
+)
+
+// Enum value maps for Keyring.
+var (
+	Keyring_name = map[int32]string{
+		0: "NONE",
+		1: "WITHOUT_USER",
+		2: "WITH_USER",
+	}
+	Keyring_value = map[string]int32{
+		"NONE":         0,
+		"WITHOUT_USER": 1,
+		"WITH_USER":    2,
+	}
+)
+
+func (x Keyring) Enum() *Keyring {
+	p := new(Keyring)
+	*p = x
+	return p
+}
+
+func (x Keyring) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Keyring) Descriptor() protoreflect.EnumDescriptor {
+	return file_vproc_image_image_proto_enumTypes[0].Descriptor()
+}
+
+func (Keyring) Type() protoreflect.EnumType {
+	return &file_vproc_image_image_proto_enumTypes[0]
+}
+
+func (x Keyring) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Keyring.Descriptor instead.
+func (Keyring) EnumDescriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{0}
+}
+
 type Process struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	Threads       []*Thread              `protobuf:"bytes,2,rep,name=threads,proto3" json:"threads,omitempty"` // the main one first
-	Credentials   *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	Areas         []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"`           // by their addresses
-	Layout        []uint64               `protobuf:"varint,5,rep,packed,name=layout,proto3" json:"layout,omitempty"` // the addresses of struct prctl_mm_map
-	Auxv          []byte                 `protobuf:"bytes,6,opt,name=auxv,proto3" json:"auxv,omitempty"`
-	Inodes        []*Inode               `protobuf:"bytes,7,rep,name=inodes,proto3" json:"inodes,omitempty"` // they are named by their number here, from 1
-	Files         []*File                `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
-	Exe           uint32                 `protobuf:"varint,9,opt,name=exe,proto3" json:"exe,omitempty"` // an inode
-	Directory     []byte                 `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
-	Actions       map[int32][]byte       `protobuf:"bytes,11,rep,name=actions,proto3" json:"actions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // struct sigaction of the kernel, by signal
-	Pending       [][]byte               `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`                                                                            // siginfo_t
-	Itimers       [][]byte               `protobuf:"bytes,13,rep,name=itimers,proto3" json:"itimers,omitempty"`                                                                            // struct itimerval, by ITIMER_
-	Timers        []*Timer               `protobuf:"bytes,14,rep,name=timers,proto3" json:"timers,omitempty"`                                                                              // by their ids
-	Realtime      int64                  `protobuf:"varint,15,opt,name=realtime,proto3" json:"realtime,omitempty"`                                                                         // its clocks, in nanoseconds
-	Monotonic     int64                  `protobuf:"varint,16,opt,name=monotonic,proto3" json:"monotonic,omitempty"`
-	Boottime      int64                  `protobuf:"varint,17,opt,name=boottime,proto3" json:"boottime,omitempty"`
-	Limits        []uint64               `protobuf:"varint,18,rep,packed,name=limits,proto3" json:"limits,omitempty"` // soft and hard, by RLIMIT_
-	Umask         uint32                 `protobuf:"varint,19,opt,name=umask,proto3" json:"umask,omitempty"`
-	Tunables      map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // files of /proc/PID
-	Settings      map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                    // by the option of prctl(2) that sets them
-	Barriers      uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                                               // what it has registered for by membarrier(2)
-	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                                       // bytes of the pages that it has written to, and of its unlinked files
-	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                                                // from version 2 on
-	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                                              // for who moves it
-	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                                     // the same
-	Controls      map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // the limits of its cgroup, by their files
-	Set           []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                                          // from version 3 on: the name of those that it moves with; see set.go
-	Members       []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
-	HugePages     map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
-	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
-	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
-	UsesTiles     bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
-	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
-	VdsoText      []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
-	VdsoCopy      uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Machine            *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Threads            []*Thread              `protobuf:"bytes,2,rep,name=threads,proto3" json:"threads,omitempty"` // the main one first
+	Credentials        *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	Areas              []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"`           // by their addresses
+	Layout             []uint64               `protobuf:"varint,5,rep,packed,name=layout,proto3" json:"layout,omitempty"` // the addresses of struct prctl_mm_map
+	Auxv               []byte                 `protobuf:"bytes,6,opt,name=auxv,proto3" json:"auxv,omitempty"`
+	Inodes             []*Inode               `protobuf:"bytes,7,rep,name=inodes,proto3" json:"inodes,omitempty"` // they are named by their number here, from 1
+	Files              []*File                `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
+	Exe                uint32                 `protobuf:"varint,9,opt,name=exe,proto3" json:"exe,omitempty"` // an inode
+	Directory          []byte                 `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
+	Actions            map[int32][]byte       `protobuf:"bytes,11,rep,name=actions,proto3" json:"actions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // struct sigaction of the kernel, by signal
+	Pending            [][]byte               `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`                                                                            // siginfo_t
+	Itimers            [][]byte               `protobuf:"bytes,13,rep,name=itimers,proto3" json:"itimers,omitempty"`                                                                            // struct itimerval, by ITIMER_
+	Timers             []*Timer               `protobuf:"bytes,14,rep,name=timers,proto3" json:"timers,omitempty"`                                                                              // by their ids
+	Realtime           int64                  `protobuf:"varint,15,opt,name=realtime,proto3" json:"realtime,omitempty"`                                                                         // its clocks, in nanoseconds
+	Monotonic          int64                  `protobuf:"varint,16,opt,name=monotonic,proto3" json:"monotonic,omitempty"`
+	Boottime           int64                  `protobuf:"varint,17,opt,name=boottime,proto3" json:"boottime,omitempty"`
+	Limits             []uint64               `protobuf:"varint,18,rep,packed,name=limits,proto3" json:"limits,omitempty"` // soft and hard, by RLIMIT_
+	Umask              uint32                 `protobuf:"varint,19,opt,name=umask,proto3" json:"umask,omitempty"`
+	Tunables           map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // files of /proc/PID
+	Settings           map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                    // by the option of prctl(2) that sets them
+	Barriers           uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                                               // what it has registered for by membarrier(2)
+	Size               int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                                       // bytes of the pages that it has written to, and of its unlinked files
+	Children           []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                                                // from version 2 on
+	Ancestors          [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                                              // for who moves it
+	DryRun             bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                                     // the same
+	Controls           map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // the limits of its cgroup, by their files
+	Set                []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                                          // from version 3 on: the name of those that it moves with; see set.go
+	Members            []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
+	HugePages          map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
+	Used               []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
+	Context            uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
+	UsesTiles          bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
+	Provisional        bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
+	VdsoText           []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
+	VdsoCopy           uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
+	Keys               uint32                 `protobuf:"varint,72,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                                       // from version 5 on: a bit for each protection key that it has allocated
+	LoginUser          *uint32                `protobuf:"varint,73,opt,name=login_user,json=loginUser,proto3,oneof" json:"login_user,omitempty"`
+	Keyring            Keyring                `protobuf:"varint,74,opt,name=keyring,proto3,enum=ssi.image.Keyring" json:"keyring,omitempty"`
+	FutureLocks        uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                      // from version 5 on: flags of mlockall(2)
+	RemovedDirectories uint32                 `protobuf:"varint,76,opt,name=removed_directories,json=removedDirectories,proto3" json:"removed_directories,omitempty"` // from version 5 on: its working directory is so far below directory; see directory.go
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Process) Reset() {
@@ -349,6 +404,94 @@ func (x *Process) GetVdsoCopy() uint64 {
 	return 0
 }
 
+func (x *Process) GetKeys() uint32 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *Process) GetLoginUser() uint32 {
+	if x != nil && x.LoginUser != nil {
+		return *x.LoginUser
+	}
+	return 0
+}
+
+func (x *Process) GetKeyring() Keyring {
+	if x != nil {
+		return x.Keyring
+	}
+	return Keyring_NONE
+}
+
+func (x *Process) GetFutureLocks() uint32 {
+	if x != nil {
+		return x.FutureLocks
+	}
+	return 0
+}
+
+func (x *Process) GetRemovedDirectories() uint32 {
+	if x != nil {
+		return x.RemovedDirectories
+	}
+	return 0
+}
+
+// Policy is a NUMA policy.
+type Policy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mode          uint32                 `protobuf:"varint,1,opt,name=mode,proto3" json:"mode,omitempty"`  // with its flags
+	Nodes         []byte                 `protobuf:"bytes,2,opt,name=nodes,proto3" json:"nodes,omitempty"` // a bitmap
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Policy) Reset() {
+	*x = Policy{}
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Policy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Policy) ProtoMessage() {}
+
+func (x *Policy) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Policy.ProtoReflect.Descriptor instead.
+func (*Policy) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Policy) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
+}
+
+func (x *Policy) GetNodes() []byte {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 // Child is one that stays where it is.
 type Child struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -362,7 +505,7 @@ type Child struct {
 
 func (x *Child) Reset() {
 	*x = Child{}
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +517,7 @@ func (x *Child) String() string {
 func (*Child) ProtoMessage() {}
 
 func (x *Child) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +530,7 @@ func (x *Child) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Child.ProtoReflect.Descriptor instead.
 func (*Child) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Child) GetPid() int32 {
@@ -434,7 +577,7 @@ type Machine struct {
 
 func (x *Machine) Reset() {
 	*x = Machine{}
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -446,7 +589,7 @@ func (x *Machine) String() string {
 func (*Machine) ProtoMessage() {}
 
 func (x *Machine) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -459,7 +602,7 @@ func (x *Machine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Machine.ProtoReflect.Descriptor instead.
 func (*Machine) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Machine) GetKernel() string {
@@ -522,7 +665,7 @@ type XsaveLayout struct {
 
 func (x *XsaveLayout) Reset() {
 	*x = XsaveLayout{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +677,7 @@ func (x *XsaveLayout) String() string {
 func (*XsaveLayout) ProtoMessage() {}
 
 func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +690,7 @@ func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveLayout.ProtoReflect.Descriptor instead.
 func (*XsaveLayout) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *XsaveLayout) GetSize() uint32 {
@@ -575,7 +718,7 @@ type XsaveComponent struct {
 
 func (x *XsaveComponent) Reset() {
 	*x = XsaveComponent{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +730,7 @@ func (x *XsaveComponent) String() string {
 func (*XsaveComponent) ProtoMessage() {}
 
 func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +743,7 @@ func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveComponent.ProtoReflect.Descriptor instead.
 func (*XsaveComponent) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *XsaveComponent) GetNumber() uint32 {
@@ -642,17 +785,19 @@ type Thread struct {
 	Personality   uint64                 `protobuf:"varint,14,opt,name=personality,proto3" json:"personality,omitempty"`
 	Settings      map[int32]uint64       `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // as of Process
 	Securebits    uint64                 `protobuf:"varint,16,opt,name=securebits,proto3" json:"securebits,omitempty"`
-	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"`                   // of seccomp, beside that of the gate: struct sock_filter; the eldest first
-	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`                    // nanoseconds of a relative time limit that had passed at Process.realtime
-	VdsoCode      []byte                 `protobuf:"bytes,19,opt,name=vdso_code,json=vdsoCode,proto3" json:"vdso_code,omitempty"` // what precedes its next instruction, if that is in the vDSO
-	InVdso        bool                   `protobuf:"varint,20,opt,name=in_vdso,json=inVdso,proto3" json:"in_vdso,omitempty"`      // it is in a call of the vDSO, possibly beneath a signal handler
+	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"`                                                                        // of seccomp, beside that of the gate: struct sock_filter; the eldest first
+	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`                                                                         // nanoseconds of a relative time limit that had passed at Process.realtime
+	VdsoCode      []byte                 `protobuf:"bytes,19,opt,name=vdso_code,json=vdsoCode,proto3" json:"vdso_code,omitempty"`                                                      // what precedes its next instruction, if that is in the vDSO
+	InVdso        bool                   `protobuf:"varint,20,opt,name=in_vdso,json=inVdso,proto3" json:"in_vdso,omitempty"`                                                           // it is in a call of the vDSO, possibly beneath a signal handler
+	Policy        *Policy                `protobuf:"bytes,21,opt,name=policy,proto3" json:"policy,omitempty"`                                                                          // from version 5 on, as the following
+	Modes         map[string]int64       `protobuf:"bytes,22,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // see modes.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +809,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +822,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -820,6 +965,20 @@ func (x *Thread) GetInVdso() bool {
 	return false
 }
 
+func (x *Thread) GetPolicy() *Policy {
+	if x != nil {
+		return x.Policy
+	}
+	return nil
+}
+
+func (x *Thread) GetModes() map[string]int64 {
+	if x != nil {
+		return x.Modes
+	}
+	return nil
+}
+
 type Credentials struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Users         []uint64               `protobuf:"varint,1,rep,packed,name=users,proto3" json:"users,omitempty"`   // real, effective, saved, of the file system
@@ -835,7 +994,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +1006,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +1019,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -924,13 +1083,16 @@ type Area struct {
 	Staged        bool                   `protobuf:"varint,8,opt,name=staged,proto3" json:"staged,omitempty"`
 	Holes         []uint64               `protobuf:"varint,9,rep,packed,name=holes,proto3" json:"holes,omitempty"`  // starts and ends of where it has no pages any more
 	Later         []uint64               `protobuf:"varint,11,rep,packed,name=later,proto3" json:"later,omitempty"` // those of the pages that the reader may pull: see postcopy.go
+	Lock          *Lock                  `protobuf:"bytes,12,opt,name=lock,proto3" json:"lock,omitempty"`           // from version 5 on, as the following: see mappedlocks.go
+	Key           uint32                 `protobuf:"varint,13,opt,name=key,proto3" json:"key,omitempty"`            // its protection key
+	Policy        *Policy                `protobuf:"bytes,14,opt,name=policy,proto3" json:"policy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1104,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1117,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -1028,6 +1190,27 @@ func (x *Area) GetLater() []uint64 {
 	return nil
 }
 
+func (x *Area) GetLock() *Lock {
+	if x != nil {
+		return x.Lock
+	}
+	return nil
+}
+
+func (x *Area) GetKey() uint32 {
+	if x != nil {
+		return x.Key
+	}
+	return 0
+}
+
+func (x *Area) GetPolicy() *Policy {
+	if x != nil {
+		return x.Policy
+	}
+	return nil
+}
+
 // Timer is one of timer_create(2).
 type Timer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1041,7 +1224,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1236,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1249,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1101,7 +1284,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xa6\f\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xef\r\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1141,7 +1324,13 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"uses_tiles\x18= \x01(\bR\tusesTiles\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x12\x1b\n" +
 	"\tvdso_text\x18F \x01(\fR\bvdsoText\x12\x1b\n" +
-	"\tvdso_copy\x18G \x01(\x04R\bvdsoCopy\x1a:\n" +
+	"\tvdso_copy\x18G \x01(\x04R\bvdsoCopy\x12\x12\n" +
+	"\x04keys\x18H \x01(\rR\x04keys\x12\"\n" +
+	"\n" +
+	"login_user\x18I \x01(\rH\x00R\tloginUser\x88\x01\x01\x12,\n" +
+	"\akeyring\x18J \x01(\x0e2\x12.ssi.image.KeyringR\akeyring\x12!\n" +
+	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12/\n" +
+	"\x13removed_directories\x18L \x01(\rR\x12removedDirectories\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1156,7 +1345,11 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
 	"\x0eHugePagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\r\n" +
+	"\v_login_user\"2\n" +
+	"\x06Policy\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x14\n" +
+	"\x05nodes\x18\x02 \x01(\fR\x05nodes\"q\n" +
 	"\x05Child\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
@@ -1179,7 +1372,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eXsaveComponent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\rR\x04size\"\x89\x05\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\xa2\x06\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1210,10 +1403,16 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\afilters\x18\x12 \x03(\fR\afilters\x12\x16\n" +
 	"\x06waited\x18\x11 \x01(\x03R\x06waited\x12\x1b\n" +
 	"\tvdso_code\x18\x13 \x01(\fR\bvdsoCode\x12\x17\n" +
-	"\ain_vdso\x18\x14 \x01(\bR\x06inVdso\x1a;\n" +
+	"\ain_vdso\x18\x14 \x01(\bR\x06inVdso\x12)\n" +
+	"\x06policy\x18\x15 \x01(\v2\x11.ssi.image.PolicyR\x06policy\x122\n" +
+	"\x05modes\x18\x16 \x03(\v2\x1c.ssi.image.Thread.ModesEntryR\x05modes\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcf\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a8\n" +
+	"\n" +
+	"ModesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xcf\x01\n" +
 	"\vCredentials\x12\x14\n" +
 	"\x05users\x18\x01 \x03(\x04R\x05users\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12 \n" +
@@ -1221,7 +1420,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xee\x01\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xd0\x02\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1232,13 +1431,20 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06guards\x18\a \x03(\x04R\x06guards\x12\x16\n" +
 	"\x06staged\x18\b \x01(\bR\x06staged\x12\x14\n" +
 	"\x05holes\x18\t \x03(\x04R\x05holes\x12\x14\n" +
-	"\x05later\x18\v \x03(\x04R\x05laterJ\x04\b\n" +
+	"\x05later\x18\v \x03(\x04R\x05later\x12#\n" +
+	"\x04lock\x18\f \x01(\v2\x0f.ssi.image.LockR\x04lock\x12\x10\n" +
+	"\x03key\x18\r \x01(\rR\x03key\x12)\n" +
+	"\x06policy\x18\x0e \x01(\v2\x11.ssi.image.PolicyR\x06policyJ\x04\b\n" +
 	"\x10\v\"]\n" +
 	"\x05Timer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x05R\x02id\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x05R\x05clock\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\fR\x05event\x12\x18\n" +
-	"\asetting\x18\x04 \x01(\fR\asettingB\x11Z\x0fssi/vproc/imageb\x06proto3"
+	"\asetting\x18\x04 \x01(\fR\asetting*4\n" +
+	"\aKeyring\x12\b\n" +
+	"\x04NONE\x10\x00\x12\x10\n" +
+	"\fWITHOUT_USER\x10\x01\x12\r\n" +
+	"\tWITH_USER\x10\x02B\x11Z\x0fssi/vproc/imageb\x06proto3"
 
 var (
 	file_vproc_image_image_proto_rawDescOnce sync.Once
@@ -1252,48 +1458,58 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_vproc_image_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_vproc_image_image_proto_goTypes = []any{
-	(*Process)(nil),        // 0: ssi.image.Process
-	(*Child)(nil),          // 1: ssi.image.Child
-	(*Machine)(nil),        // 2: ssi.image.Machine
-	(*XsaveLayout)(nil),    // 3: ssi.image.XsaveLayout
-	(*XsaveComponent)(nil), // 4: ssi.image.XsaveComponent
-	(*Thread)(nil),         // 5: ssi.image.Thread
-	(*Credentials)(nil),    // 6: ssi.image.Credentials
-	(*Area)(nil),           // 7: ssi.image.Area
-	(*Timer)(nil),          // 8: ssi.image.Timer
-	nil,                    // 9: ssi.image.Process.ActionsEntry
-	nil,                    // 10: ssi.image.Process.TunablesEntry
-	nil,                    // 11: ssi.image.Process.SettingsEntry
-	nil,                    // 12: ssi.image.Process.ControlsEntry
-	nil,                    // 13: ssi.image.Process.HugePagesEntry
-	nil,                    // 14: ssi.image.Thread.SettingsEntry
-	(*Inode)(nil),          // 15: ssi.image.Inode
-	(*File)(nil),           // 16: ssi.image.File
+	(Keyring)(0),           // 0: ssi.image.Keyring
+	(*Process)(nil),        // 1: ssi.image.Process
+	(*Policy)(nil),         // 2: ssi.image.Policy
+	(*Child)(nil),          // 3: ssi.image.Child
+	(*Machine)(nil),        // 4: ssi.image.Machine
+	(*XsaveLayout)(nil),    // 5: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil), // 6: ssi.image.XsaveComponent
+	(*Thread)(nil),         // 7: ssi.image.Thread
+	(*Credentials)(nil),    // 8: ssi.image.Credentials
+	(*Area)(nil),           // 9: ssi.image.Area
+	(*Timer)(nil),          // 10: ssi.image.Timer
+	nil,                    // 11: ssi.image.Process.ActionsEntry
+	nil,                    // 12: ssi.image.Process.TunablesEntry
+	nil,                    // 13: ssi.image.Process.SettingsEntry
+	nil,                    // 14: ssi.image.Process.ControlsEntry
+	nil,                    // 15: ssi.image.Process.HugePagesEntry
+	nil,                    // 16: ssi.image.Thread.SettingsEntry
+	nil,                    // 17: ssi.image.Thread.ModesEntry
+	(*Inode)(nil),          // 18: ssi.image.Inode
+	(*File)(nil),           // 19: ssi.image.File
+	(*Lock)(nil),           // 20: ssi.image.Lock
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
-	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	5,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	6,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	7,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	15, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	16, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	9,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	8,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	10, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	11, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
-	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	12, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	13, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
-	3,  // 13: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	4,  // 14: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	14, // 15: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	4,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
+	7,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	8,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	9,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	18, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	19, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	11, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	10, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	12, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	13, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	3,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
+	14, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	15, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	0,  // 13: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
+	5,  // 14: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	6,  // 15: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	16, // 16: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	2,  // 17: ssi.image.Thread.policy:type_name -> ssi.image.Policy
+	17, // 18: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	20, // 19: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	2,  // 20: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1302,19 +1518,21 @@ func file_vproc_image_image_proto_init() {
 		return
 	}
 	file_vproc_image_files_proto_init()
-	file_vproc_image_image_proto_msgTypes[1].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[0].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   15,
+			NumEnums:      1,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_vproc_image_image_proto_goTypes,
 		DependencyIndexes: file_vproc_image_image_proto_depIdxs,
+		EnumInfos:         file_vproc_image_image_proto_enumTypes,
 		MessageInfos:      file_vproc_image_image_proto_msgTypes,
 	}.Build()
 	File_vproc_image_image_proto = out.File

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -203,16 +204,6 @@ func (r *Restorer) tellLacks() error {
 	return r.move.Lacks(lacks)
 }
 
-func (r *Restorer) findDirectory() error {
-	if r.directory >= 0 || strings.HasPrefix(string(r.Directory), "/proc/") { // see isOfKernel
-		return nil
-	}
-	if _, err := r.look(r.Directory); err != nil {
-		return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
-	}
-	return nil
-}
-
 // look opens a path of the process as O_PATH. The kernel has told it without links: one that is there now was put in
 // its way.
 func (r *Restorer) look(name []byte) (int, error) {
@@ -281,9 +272,38 @@ func (r *Restorer) reopen(n uint32, flags int) (int, error) {
 	return fd, nil
 }
 
+// A file cannot be executed while it is open for writing, unless that is the description that memfd_create(2) has
+// returned (alloc_file_pseudo in fs/file_table.c). So the process gets that description where it may have had it.
+func (r *Restorer) hasOriginal(n uint32, flags int) bool {
+	return r.carried[n] && flags&(unix.O_ACCMODE|unix.O_PATH) == unix.O_RDWR &&
+		bytes.HasPrefix(r.Inodes[n-1].Path, []byte("/memfd:"))
+}
+
+// reopenToMap is like reopen for a mapping.
+func (r *Restorer) reopenToMap(n uint32, flags int) (int, error) {
+	if r.hasOriginal(n, flags) {
+		return r.found[n-1], nil
+	}
+	return r.reopen(n, flags)
+}
+
+// reopenToUse is like reopen for a File. Only one of those gets the original description.
+func (r *Restorer) reopenToUse(n uint32, flags int) (int, error) {
+	if !r.hasOriginal(n, flags) || r.originals[n] || flags&unix.O_DSYNC != 0 { // F_SETFL cannot set that
+		return r.reopen(n, flags)
+	}
+	r.originals[n] = true
+	_, err := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_SETFL, flags)
+	return r.found[n-1], err
+}
+
 // openAgain makes another open file description for a descriptor of this process.
 func (r *Restorer) openAgain(fd, flags int) (int, error) {
 	const ofCreation = unix.O_CREAT | unix.O_EXCL | unix.O_TRUNC | unix.O_NOFOLLOW | unix.O_TMPFILE
+	var st unix.Stat_t
+	if flags&unix.O_ASYNC != 0 && unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
+		flags &^= unix.O_ASYNC // open(2) would set it without effect, and askSIGIO would then change nothing
+	}
 	return r.keep(sys.OpenAgain(fd, flags&^ofCreation))
 }
 

@@ -168,7 +168,7 @@ func reopenFile(r *Restorer, f *File) (int, error) {
 	if f.Inode == 0 || r.found[f.Inode-1] < 0 {
 		return reopenStream(r, f)
 	}
-	fd, err := r.reopen(f.Inode, int(f.Flags))
+	fd, err := r.reopenToUse(f.Inode, int(f.Flags))
 	if err == nil && f.Offset != 0 {
 		_, err = unix.Seek(fd, f.Offset, io.SeekStart)
 	}

@@ -82,25 +82,42 @@ func (s *Snapshot) LetGo() {
 
 // reserveLocks keeps them for the process.
 func (r *Restorer) reserveLocks(pid int) error {
+	if r.DryRun || r.Provisional || r.repeats {
+		return nil
+	}
 	for _, f := range r.Files {
-		if !f.hasMovingLocks() || r.DryRun || r.Provisional || r.repeats {
+		if !f.hasMovingLocks() {
 			continue
 		}
-		if f.Inode == 0 {
-			return fmt.Errorf("%w: descriptor %d has a lock but no file", ErrDamaged, f.first())
-		}
-		fd, err := r.reopen(f.Inode, unix.O_RDONLY)
-		for _, l := range f.Locks {
-			if err == nil {
-				err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.ofCFS(), From: l.Pid, For: uint32(pid)})
-			}
-		}
-		if err != nil {
+		if err := r.reserve(pid, f.Inode, f.Locks...); err != nil {
 			return fmt.Errorf("take over the lock of descriptor %d: %w", f.first(), err)
 		}
-		r.locks = append(r.locks, fd)
+	}
+	for _, a := range r.Areas {
+		if !a.Lock.GetMoves() {
+			continue
+		}
+		if err := r.reserve(pid, a.Inode, a.Lock); err != nil {
+			return fmt.Errorf("take over the lock of the file mapped at %#x: %w", a.Start, err)
+		}
 	}
 	return nil
+}
+
+func (r *Restorer) reserve(pid int, inode uint32, locks ...*Lock) error {
+	if inode == 0 {
+		return fmt.Errorf("%w: a lock has no file", ErrDamaged)
+	}
+	fd, err := r.reopen(inode, unix.O_RDONLY)
+	for _, l := range locks {
+		if err == nil {
+			err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.ofCFS(), From: l.Pid, For: uint32(pid)})
+		}
+	}
+	if err == nil {
+		r.locks = append(r.locks, fd)
+	}
+	return err
 }
 
 // endReservations is for a process that has its locks. It fails if this node has lost them meanwhile.

@@ -1,7 +1,12 @@
 package image
 
-// hasNewerState reports whether the process has state of its memory or threads that readers before version 5 would
-// lose.
+import "slices"
+
+// hasNewerState reports whether the process has state that readers before version 5 would lose. The login UID and the
+// session keyring do not count, because every process of a login has them.
 func (p *Process) hasNewerState() bool {
-	return p.VdsoCopy != 0
+	return p.VdsoCopy != 0 || p.usesKeys() || p.FutureLocks != 0 || p.RemovedDirectories != 0 ||
+		slices.ContainsFunc(p.Threads, func(t *Thread) bool { return t.Policy != nil || len(t.Modes) > 0 }) ||
+		slices.ContainsFunc(p.Areas, func(a *Area) bool { return a.Policy != nil || a.Lock != nil }) ||
+		slices.ContainsFunc(p.Files, func(f *File) bool { return f.Owner != nil })
 }

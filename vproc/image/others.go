@@ -188,8 +188,8 @@ func Inheritors(pid int) []int32 {
 	})
 }
 
-// unused fails if one of them has an unlinked inode open or mapped. See holders for inode.
-func (o *others) unused(in *Inode, inode uint64) error {
+// mapper returns one of them that has mapped an area.file, or 0.
+func (o *others) mapper(file string) int {
 	if o.mapped == nil {
 		o.mapped = map[string]int{}
 		for _, pid := range o.pids() {
@@ -199,7 +199,12 @@ func (o *others) unused(in *Inode, inode uint64) error {
 			}
 		}
 	}
-	by := o.mapped[fmt.Sprintf("%02x:%02x %d", unix.Major(in.Device), unix.Minor(in.Device), in.Number)]
+	return o.mapped[file]
+}
+
+// unused fails if one of them has an unlinked inode open or mapped. See holders for inode.
+func (o *others) unused(in *Inode, inode uint64) error {
+	by := o.mapper(fmt.Sprintf("%02x:%02x %d", unix.Major(in.Device), unix.Minor(in.Device), in.Number))
 	holders := o.files[string(in.Path)]
 	if o.listed != nil { // unlinked files can have the same link
 		holders = o.withLink(string(in.Path), inode)

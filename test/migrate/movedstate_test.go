@@ -1,0 +1,44 @@
+package migrate_test
+
+import (
+	"testing"
+
+	"ssi/test/harness"
+)
+
+// TestMovedStateOnCFS: a lock that only a mapping holds, as in a JVM, stays held until the mapping ends. A removed
+// working directory stays removed, and a socket keeps sending SIGIO.
+func TestMovedStateOnCFS(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	const program = harness.DialogPrelude + `cd /srv; run /usr/bin/python3 -uc '
+import ctypes, fcntl, os, signal, socket, sys
+libc = ctypes.CDLL(None); libc.mmap.restype = ctypes.c_void_p
+def lock(protection):
+    global at
+    fd = os.open("/srv/counters", os.O_CREAT | os.O_RDWR if protection & 2 else 0); fcntl.flock(fd, fcntl.LOCK_EX)
+    if protection & 2: os.ftruncate(fd, 4096)
+    at = ctypes.c_void_p(libc.mmap(None, 4096, protection, 1, fd, ctypes.c_long(0))); os.close(fd)
+def count(): n = ctypes.c_int.from_address(at.value); n.value += 1; return n.value
+def listen():
+    global s
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO]); s = socket.socket(type=socket.SOCK_DGRAM); s.bind(("", 4711))
+    fcntl.fcntl(s, fcntl.F_SETOWN, os.getpid()); fcntl.fcntl(s, fcntl.F_SETFL, os.O_ASYNC)
+def signalled(timeout): return bool(signal.sigtimedwait([signal.SIGIO], timeout))
+for line in sys.stdin:
+    try: print(eval(line))
+    except OSError as e: print(e.strerror)'
+held() { for n in 1 2 3; do onnode $n flock -n /srv/counters echo free </dev/null; done; }
+`
+	c.Expect(nil, program+`ask 'lock(3)'; for n in 2 3 1; do migrate $n $P >/dev/null; ask 'count()'; held; done
+exec 7<counters; migrate 2 $P 2>&1 | grep -o 'may share the lock'; exec 7<&-
+ask 'libc.munmap(at, 4096), lock(1)'; migrate 2 $P >/dev/null; held
+ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
+		"^None\n1\n2\n3\nmay share the lock\n\\(0, None\\)\n0\nfree\nstatus 0\n$")
+	c.Expect(nil, program+`mkdir -p a/b/c; ask 'os.chdir("a/b/c")'; rm -r a/b
+for n in 2 3 1; do migrate $n $P >/dev/null; ask 'os.mkdir("new")'; done; ls -A a; end`,
+		"^None\n(No such file or directory\n){3}status 0\n$")
+	c.Expect(nil, program+`ask 'listen()'; for n in 2 3 1; do migrate $n $P >/dev/null; ask 'signalled(0), signalled(0)'
+bash -c 'echo x >/dev/udp/127.0.0.1/4711'; ask 'signalled(20), s.recv(1)'; done; end`,
+		"^None\n(\\(True, False\\)\n\\(True, b'x'\\)\n){3}status 0\n$")
+}

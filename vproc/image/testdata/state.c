@@ -1,0 +1,198 @@
+// state gives itself the state that its argument names. For each line of its input it then checks that state, and
+// prints "ok". It prints "skip" if the machine lacks the feature. The line "use" asks for checks that consume the state.
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/keyctl.h>
+#include <poll.h>
+#include <pthread.h>
+#include <sched.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/file.h>
+#include <sys/inotify.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/timerfd.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define CHECK(x) ((x) || (printf("line %d: %s (%m)\n", __LINE__, #x), exit(1), 0))
+#define NEED(x) ((x) || (puts("skip"), pause()))
+#define IS(name) !strcmp(argv[1], name)
+#define EACH while (next())
+
+static int use;
+
+static int next(void) {
+	static int lines;
+	char line[16];
+	if (lines++) puts("ok");
+	if (!fgets(line, sizeof line, stdin)) exit(0);
+	use = *line == 'u';
+	return 1;
+}
+
+static char *page(int prot) { return mmap(0, 4096, prot, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0); }
+
+// readable reports whether this thread can read a byte.
+static int readable(char *at) {
+	int ends[2];
+	pipe(ends);
+	int n = write(ends[1], at, 1);
+	close(ends[0]), close(ends[1]);
+	return n == 1;
+}
+
+// sibling ends when the process of a pidfd does.
+static int sibling(void *pidfd) { return poll(&(struct pollfd){(long)pidfd, POLLIN}, 1, -1); }
+
+static int signalled(int signal, int fd) {
+	sigset_t set;
+	siginfo_t info;
+	sigemptyset(&set), sigaddset(&set, signal);
+	return sigtimedwait(&set, &info, &(struct timespec){0}) == signal && (fd < 0 || info.si_fd == fd);
+}
+
+static void *modes(void *arg) {
+	int own = prctl(PR_SET_SPECULATION_CTRL, PR_SPEC_STORE_BYPASS, PR_SPEC_DISABLE, 0, 0) == 0;
+	prctl(PR_SET_SPECULATION_CTRL, PR_SPEC_INDIRECT_BRANCH, PR_SPEC_FORCE_DISABLE, 0, 0);
+	int branch = prctl(PR_GET_SPECULATION_CTRL, PR_SPEC_INDIRECT_BRANCH, 0, 0, 0);
+	CHECK(prctl(PR_MCE_KILL, PR_MCE_KILL_SET, PR_MCE_KILL_EARLY, 0, 0) == 0);
+	int flusher = prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) == 0, merges = prctl(67, 1, 0, 0, 0) == 0;
+	EACH {
+		CHECK(!own || prctl(PR_GET_SPECULATION_CTRL, PR_SPEC_STORE_BYPASS, 0, 0, 0) == (PR_SPEC_PRCTL | PR_SPEC_DISABLE));
+		CHECK(prctl(PR_GET_SPECULATION_CTRL, PR_SPEC_INDIRECT_BRANCH, 0, 0, 0) == branch);
+		CHECK(prctl(PR_MCE_KILL_GET, 0, 0, 0, 0) == PR_MCE_KILL_EARLY);
+		CHECK(!flusher || prctl(PR_GET_IO_FLUSHER, 0, 0, 0, 0) == 1);
+		CHECK(!merges || prctl(68, 0, 0, 0, 0) == 1);
+	}
+}
+
+int main(int argc, char **argv) {
+	char text[64] = "";
+	int ends[2], status;
+	sigset_t all;
+	setbuf(stdout, 0), sigfillset(&all), sigprocmask(SIG_BLOCK, &all, 0), chdir(argv[2]);
+	if (IS("protection keys")) {
+		NEED(pkey_alloc(0, 0) == 1);
+		char *code = page(PROT_EXEC), *secret = page(PROT_READ | PROT_WRITE); // the kernel takes key 2
+		CHECK(pkey_alloc(0, 0) == 3 && pkey_alloc(0, 0) == 4 && pkey_alloc(0, PKEY_DISABLE_ACCESS) == 5);
+		*secret = 7, pkey_mprotect(secret, 4096, PROT_READ, 4), pkey_free(1), pkey_free(3);
+		EACH {
+			CHECK(!readable(code) && *secret == 7 && !pkey_set(4, PKEY_DISABLE_ACCESS) && !readable(secret) && !pkey_set(4, 0));
+			CHECK(pkey_alloc(0, 0) == 1 && pkey_alloc(0, 0) == 3 && pkey_alloc(0, 0) == 6);
+			pkey_free(1), pkey_free(3), pkey_free(6);
+		}
+	} else if (IS("freed protection key")) {
+		NEED(pkey_alloc(0, 0) == 1);
+		pkey_mprotect(page(PROT_READ), 4096, PROT_READ, 1), pkey_free(1);
+	} else if (IS("NUMA policies")) {
+		long mode = 0, nodes = 1;
+		char *bound = page(PROT_READ | PROT_WRITE);
+		NEED(syscall(SYS_set_mempolicy, 3, &nodes, 64) == 0);
+		CHECK(syscall(SYS_mbind, bound, 4096, 2 | 1 << 15, &nodes, 64, 0) == 0);
+		EACH {
+			CHECK(syscall(SYS_get_mempolicy, &mode, 0, 0, 0, 0) == 0 && mode == 3);
+			CHECK(syscall(SYS_get_mempolicy, &mode, 0, 0, bound, 2) == 0 && mode == (2 | 1 << 15));
+		}
+	} else if (IS("modes of a thread")) {
+		pthread_t t;
+		pthread_create(&t, 0, modes, 0), pthread_join(t, 0);
+	} else if (IS("login UID")) {
+		int fd = open("/proc/self/loginuid", O_WRONLY);
+		NEED(write(fd, "4711", 4) == 4);
+		close(fd);
+		EACH fd = open("/proc/self/loginuid", O_RDONLY), read(fd, text, 63), close(fd), CHECK(!strcmp(text, "4711"));
+	} else if (IS("empty session keyring") || IS("session keyring of a login") || IS("session key")) {
+		int user = syscall(SYS_keyctl, KEYCTL_GET_KEYRING_ID, KEY_SPEC_USER_KEYRING, 0), login = IS("session keyring of a login");
+		NEED(syscall(SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, 0) > 0);
+		if (login) syscall(SYS_keyctl, KEYCTL_LINK, user, KEY_SPEC_SESSION_KEYRING);
+		if (IS("session key")) CHECK(syscall(SYS_add_key, "user", "secret", "x", 1, KEY_SPEC_SESSION_KEYRING) > 0);
+		else EACH {
+			CHECK(syscall(SYS_keyctl, KEYCTL_DESCRIBE, KEY_SPEC_SESSION_KEYRING, text, 63) > 0 && strstr(text, ";_ses"));
+			CHECK(syscall(SYS_keyctl, KEYCTL_READ, KEY_SPEC_SESSION_KEYRING, ends, 8) == 4 * login && (!login || *ends == user));
+		}
+	} else if (IS("process key") || IS("thread key")) {
+		NEED(syscall(SYS_add_key, "user", "secret", "x", 1, IS("thread key") ? KEY_SPEC_THREAD_KEYRING : KEY_SPEC_PROCESS_KEYRING) > 0);
+	} else if (IS("future locks")) {
+		char *before = page(PROT_READ | PROT_WRITE), resident;
+		CHECK(mlockall(MCL_FUTURE | MCL_ONFAULT) == 0);
+		EACH {
+			char *after = page(PROT_READ | PROT_WRITE);
+			CHECK(msync(before, 1, MS_INVALIDATE) == 0 && msync(after, 1, MS_INVALIDATE) < 0);
+			CHECK(mincore(after, 1, &resident) == 0 && !(resident & 1));
+		}
+	} else if (IS("shared descriptors") || IS("shared directory") || IS("shared memory")) {
+		int flag = IS("shared descriptors") ? CLONE_FILES : IS("shared directory") ? CLONE_FS : CLONE_VM;
+		CHECK(clone(sibling, (char *)malloc(65536) + 65536, flag | CLONE_PARENT | SIGCHLD, (void *)syscall(SYS_pidfd_open, getpid(), 0)) > 0);
+	} else if (IS("time stamp counter")) {
+		NEED(prctl(PR_SET_TSC, PR_TSC_SIGSEGV) == 0);
+	} else if (IS("descriptor table")) {
+		NEED(syscall(SYS_modify_ldt, 1, (unsigned[]){0, 4096, 100, 1}, 16) == 0);
+	} else if (IS("dispatch")) {
+		NEED(prctl(59, 1, 0, 0, text) == 0);
+	} else if (IS("one-shot watches") || IS("one-shot watch of an empty pipe")) {
+		int epoll = epoll_create1(0), timer = timerfd_create(CLOCK_MONOTONIC, 0);
+		struct epoll_event event = {EPOLLIN | EPOLLONESHOT, {.u64 = 42}};
+		IS("one-shot watches") ? socketpair(AF_UNIX, SOCK_STREAM, 0, ends) : pipe(ends);
+		epoll_ctl(epoll, EPOLL_CTL_ADD, *ends, &event), epoll_ctl(epoll, EPOLL_CTL_ADD, timer, &event);
+		write(ends[1], "x", 1), timerfd_settime(timer, 0, &(struct itimerspec){{0}, {0, 1}}, 0);
+		for (int n = 0; n < 2; n += epoll_wait(epoll, &event, 1, -1) == 1);
+		read(*ends, text, 1), read(timer, text, 8);
+		EACH if (use) {
+			close(ends[1]), timerfd_settime(timer, 0, &(struct itimerspec){{0}, {0, 1}}, 0);
+			CHECK(epoll_wait(epoll, &event, 1, 10) == 0);
+			event.events = EPOLLIN;
+			CHECK(epoll_ctl(epoll, EPOLL_CTL_MOD, *ends, &event) == 0 && epoll_wait(epoll, &event, 1, 0) == 1);
+		}
+	} else if (IS("executable memfd")) {
+		int fd = memfd_create("true", 0), from = open("/bin/true", O_RDONLY);
+		for (int n; (n = read(from, text, sizeof text)) > 0;) write(fd, text, n);
+		mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+		EACH if (use) {
+			if (!fork()) fexecve(fd, (char *[]){"true", 0}, environ), _exit(errno);
+			CHECK(wait(&status) > 0 && status == 0);
+		}
+	} else if (IS("signal-driven pipe")) {
+		struct f_owner_ex owner = {F_OWNER_TID, getpid()};
+		pipe(ends), fcntl(*ends, F_SETOWN_EX, &owner), fcntl(*ends, F_SETSIG, SIGRTMIN), fcntl(*ends, F_SETFL, O_ASYNC);
+		fcntl(ends[1], F_SETOWN, getpid());
+		EACH {
+			CHECK(!signalled(SIGRTMIN, -1) && write(ends[1], "x", 1) == 1 && signalled(SIGRTMIN, *ends) && read(*ends, text, 1) == 1);
+			CHECK(fcntl(*ends, F_GETOWN_EX, &owner) == 0 && owner.type == F_OWNER_TID && fcntl(ends[1], F_GETOWN) == getpid());
+			CHECK(!signalled(SIGIO, -1));
+		}
+	} else if (IS("signal-driven inotify")) {
+		int fd = inotify_init();
+		fcntl(fd, F_SETOWN, getpid()), fcntl(fd, F_SETFL, O_ASYNC), inotify_add_watch(fd, ".", IN_CREATE);
+		EACH if (use) CHECK(signalled(SIGIO, -1) && mkdir("new", 0700) == 0 && signalled(SIGIO, -1));
+	} else if (IS("foreign owner")) {
+		pipe(ends), fcntl(*ends, F_SETOWN, getppid());
+	} else if (IS("watched directory")) {
+		NEED(fcntl(open(".", O_RDONLY), F_NOTIFY, DN_CREATE) == 0);
+	} else if (IS("removed directory")) {
+		mkdir("a", 0700), mkdir("a/b", 0700), chdir("a/b"), rmdir("../b"), rmdir("../../a"), mkdir("../../a", 0700);
+		EACH CHECK(!getcwd(text, 63) && creat("new", 0600) < 0 && errno == ENOENT && mkdir("../new", 0700) < 0 && !access("../../a", 0));
+	} else if (IS("directory named as removed")) {
+		mkdir("a (deleted)", 0700), chdir("a (deleted)");
+		EACH CHECK(mkdir("new", 0700) == 0 && rmdir("new") == 0);
+	} else if (IS("lock of a mapping") || IS("lock of two mappings")) {
+		int fd = open("counters", O_RDWR | O_CREAT, 0600);
+		ftruncate(fd, 4096), flock(fd, LOCK_EX);
+		char *counters = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+		if (IS("lock of two mappings")) mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0);
+		close(fd);
+		EACH {
+			if (use) munmap(counters, 4096);
+			fd = open("counters", O_RDONLY), CHECK(flock(fd, LOCK_SH | LOCK_NB) == use - 1), close(fd);
+		}
+	}
+	EACH;
+}
