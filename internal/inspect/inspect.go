@@ -27,7 +27,7 @@ const (
 
 // Inspector has the loaded programs. It is safe for concurrent use.
 type Inspector struct {
-	descriptors, holders, mappings int
+	descriptors, holders, mappings, mappedFiles int
 
 	mu     sync.Mutex // guards the content of filter
 	filter *ebpf.Map
@@ -46,6 +46,7 @@ func Load() (*Inspector, error) {
 	}
 	in.holders = a.load("task", a.holders(in.filter.FD()))
 	in.descriptors, in.mappings = a.load("task_file", a.descriptors()), a.load("task_vma", a.mappings())
+	in.mappedFiles = a.load("task_vma", a.mappedFiles())
 	if err = a.err; err == nil {
 		err = in.checkFlags()
 	}
@@ -59,7 +60,10 @@ func Load() (*Inspector, error) {
 // Close unloads the programs. in may be nil.
 func (in *Inspector) Close() {
 	if in != nil {
-		_, _, _, _ = unix.Close(in.descriptors), unix.Close(in.holders), unix.Close(in.mappings), in.filter.Close()
+		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles} {
+			_ = unix.Close(program)
+		}
+		_ = in.filter.Close()
 	}
 }
 

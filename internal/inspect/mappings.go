@@ -99,6 +99,26 @@ func (a *assembler) sharesTables() asm.Instructions {
 	}
 }
 
+// MappedFiles returns the open file description of each mapping of a file, by the mapping's start. See Descriptor.File.
+func (in *Inspector) MappedFiles(pid int) (map[uint64]uint64, error) {
+	files := map[uint64]uint64{}
+	return files, each(in.mappedFiles, pid, func(start, file, _ uint64) { files[start] = file })
+}
+
+// mappedFiles returns the equivalent of
+//
+//	if (vma && vma->vm_file)
+//		write(vma->vm_start, vma->vm_file, vma->vm_file);
+func (a *assembler) mappedFiles() asm.Instructions {
+	const of = "vm_area_struct"
+	return asm.Instructions{
+		a.member(object, arguments, "bpf_iter__task_vma", "vma", asm.DWord), asm.JEq.Imm(object, 0, "skip"),
+		a.member(asm.R0, object, of, "vm_start", asm.DWord), put(0, asm.R0, asm.DWord),
+		a.member(asm.R0, object, of, "vm_file", asm.DWord), asm.JEq.Imm(asm.R0, 0, "skip"),
+		put(8, asm.R0, asm.DWord), put(16, asm.R0, asm.DWord),
+	}
+}
+
 // checkFlags compares flagNames with proc(5), for a page with each kind of advice. The numbers of the bits are not a
 // promised interface of the kernel.
 func (in *Inspector) checkFlags() error {

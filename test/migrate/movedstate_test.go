@@ -14,11 +14,11 @@ func TestMovedStateOnCFS(t *testing.T) {
 	const program = harness.DialogPrelude + `cd /srv; run /usr/bin/python3 -uc '
 import ctypes, fcntl, os, signal, socket, sys
 libc = ctypes.CDLL(None); libc.mmap.restype = ctypes.c_void_p
-def lock(protection):
-    global at
+def lock(protection, close=os.close):
+    global at, fd
     fd = os.open("/srv/counters", os.O_CREAT | os.O_RDWR if protection & 2 else 0); fcntl.flock(fd, fcntl.LOCK_EX)
     if protection & 2: os.ftruncate(fd, 4096)
-    at = ctypes.c_void_p(libc.mmap(None, 4096, protection, 1, fd, ctypes.c_long(0))); os.close(fd)
+    at = ctypes.c_void_p(libc.mmap(None, 4096, protection, 1, fd, ctypes.c_long(0))); close(fd)
 def count(): n = ctypes.c_int.from_address(at.value); n.value += 1; return n.value
 def listen():
     global s
@@ -35,6 +35,10 @@ exec 7<counters; migrate 2 $P 2>&1 | grep -o 'may share the lock'; exec 7<&-
 ask 'libc.munmap(at, 4096), lock(1)'; migrate 2 $P >/dev/null; held
 ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
 		"^None\n1\n2\n3\nmay share the lock\n\\(0, None\\)\n0\nfree\nstatus 0\n$")
+	// The descriptor and the mapping both hold the lock.
+	c.Expect(nil, program+`ask 'lock(3, int)'; for n in 2 1; do migrate $n $P >/dev/null; ask 'count()'; held; done
+ask 'os.close(fd)'; held; migrate 3 $P >/dev/null; held; ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
+		"^None\n4\n5\nNone\n0\nfree\nstatus 0\n$")
 	c.Expect(nil, program+`mkdir -p a/b/c; ask 'os.chdir("a/b/c")'; rm -r a/b
 for n in 2 3 1; do migrate $n $P >/dev/null; ask 'os.mkdir("new")'; done; ls -A a; end`,
 		"^None\n(No such file or directory\n){3}status 0\n$")

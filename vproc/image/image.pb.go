@@ -1086,6 +1086,7 @@ type Area struct {
 	Lock          *Lock                  `protobuf:"bytes,12,opt,name=lock,proto3" json:"lock,omitempty"`           // from version 5 on, as the following: see mappedlocks.go
 	Key           uint32                 `protobuf:"varint,13,opt,name=key,proto3" json:"key,omitempty"`            // its protection key
 	Policy        *Policy                `protobuf:"bytes,14,opt,name=policy,proto3" json:"policy,omitempty"`
+	LockedAs      *int32                 `protobuf:"varint,15,opt,name=locked_as,json=lockedAs,proto3,oneof" json:"locked_as,omitempty"` // one for its open file description, if that has locks
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1209,6 +1210,13 @@ func (x *Area) GetPolicy() *Policy {
 		return x.Policy
 	}
 	return nil
+}
+
+func (x *Area) GetLockedAs() int32 {
+	if x != nil && x.LockedAs != nil {
+		return *x.LockedAs
+	}
+	return 0
 }
 
 // Timer is one of timer_create(2).
@@ -1420,7 +1428,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xd0\x02\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\x80\x03\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1434,7 +1442,10 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05later\x18\v \x03(\x04R\x05later\x12#\n" +
 	"\x04lock\x18\f \x01(\v2\x0f.ssi.image.LockR\x04lock\x12\x10\n" +
 	"\x03key\x18\r \x01(\rR\x03key\x12)\n" +
-	"\x06policy\x18\x0e \x01(\v2\x11.ssi.image.PolicyR\x06policyJ\x04\b\n" +
+	"\x06policy\x18\x0e \x01(\v2\x11.ssi.image.PolicyR\x06policy\x12 \n" +
+	"\tlocked_as\x18\x0f \x01(\x05H\x00R\blockedAs\x88\x01\x01B\f\n" +
+	"\n" +
+	"_locked_asJ\x04\b\n" +
 	"\x10\v\"]\n" +
 	"\x05Timer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x05R\x02id\x12\x14\n" +
@@ -1520,6 +1531,7 @@ func file_vproc_image_image_proto_init() {
 	file_vproc_image_files_proto_init()
 	file_vproc_image_image_proto_msgTypes[0].OneofWrappers = []any{}
 	file_vproc_image_image_proto_msgTypes[2].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -165,6 +165,9 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 }
 
 func reopenFile(r *Restorer, f *File) (int, error) {
+	if fd, has := r.mapped[f]; has {
+		return fd, nil
+	}
 	if f.Inode == 0 || r.found[f.Inode-1] < 0 {
 		return reopenStream(r, f)
 	}

@@ -19,7 +19,7 @@ import (
 // leavingLocks is what a Snapshot knows of them.
 type leavingLocks struct {
 	locked []int    // those of held that have some
-	posix  []uint64 // the owners that are the process itself
+	owners []uint64 // of the locks that move
 }
 
 // takeAlong has the locks of a file move, or says what kind they are that they cannot.
@@ -47,16 +47,16 @@ func (s *Snapshot) takeAlong(f *openFile) error {
 		switch {
 		case i < 0 || slices.ContainsFunc(held[i+1:], is):
 			return errors.New("whose owner is not known")
-		case l.Kind != "POSIX" && in.Mapped: // the mapping would not keep it over there
-			return errors.New("which a mapping of the file may also hold")
 		case l.Kind == "POSIX" && held[i].PID != uint32(s.p.PID):
 			return fmt.Errorf("which belongs to process %d", held[i].PID)
-		case l.Kind == "POSIX":
-			s.posix = append(s.posix, held[i].Owner)
 		}
+		s.owners = append(s.owners, held[i].Owner)
 		l.Moves, l.Pid = true, held[i].PID
 	}
 	in.Watched = true // no other file will do
+	if in.Mapped && slices.ContainsFunc(f.Locks, func(l *Lock) bool { return l.Kind != "POSIX" }) {
+		return s.joinMappings(f)
+	}
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -10,14 +11,16 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/inspect"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 )
 
 // A mapping keeps its open file description, and with it a lock of flock(2), after the last descriptor is closed. A JVM
-// holds its hsperfdata file in this way. Linux does not tell which description a mapping has. However, if the process
-// has taken a lock that none of its descriptors holds, and no other process has the file, then the mapping holds it.
+// holds its hsperfdata file in this way. Without a descriptor, that description cannot be asked for its locks.
+// However, if the process has taken a lock that none of its descriptors holds, and no other process has the file, then
+// the mapping holds it.
 
 // takeMappedLocks finds the locks that only a shared mapping holds.
 func (s *Snapshot) takeMappedLocks() error {
@@ -26,7 +29,7 @@ func (s *Snapshot) takeMappedLocks() error {
 			continue
 		}
 		locks, err := s.flocksOn(a)
-		if err == nil && len(locks) > 0 && !s.flocksByDescriptor(a.Inode) {
+		if err == nil && len(locks) > s.flocksByDescriptor(a.Inode) {
 			err = s.takeMappedLock(a, locks)
 		}
 		if err != nil {
@@ -85,10 +88,13 @@ func kernelFlocks(pid int, file string) (locks []*Lock, _ error) {
 	return locks, err
 }
 
-func (s *Snapshot) flocksByDescriptor(n uint32) bool {
-	return slices.ContainsFunc(s.Files, func(f *File) bool {
-		return f.Inode == n && slices.ContainsFunc(f.Locks, func(l *Lock) bool { return l.Kind == "FLOCK" })
-	})
+func (s *Snapshot) flocksByDescriptor(n uint32) (count int) {
+	for _, f := range s.Files {
+		if f.Inode == n && slices.ContainsFunc(f.Locks, func(l *Lock) bool { return l.Kind == "FLOCK" }) {
+			count++
+		}
+	}
+	return count
 }
 
 func (s *Snapshot) takeMappedLock(a area, locks []*Lock) error {
@@ -126,12 +132,49 @@ func (s *Snapshot) otherUser(a area) int {
 	return s.others.mapper(a.file)
 }
 
-// mappedLock returns the lock that a mapping of an inode holds, or nil.
-func (p *Process) mappedLock(n uint32) *Lock {
-	if i := slices.IndexFunc(p.Areas, func(a *Area) bool { return a.Inode == n && a.Lock != nil }); i >= 0 {
-		return p.Areas[i].Lock
+// joinMappings records which areas have the open file description of a locked file, so that they keep its locks when
+// the restored process closes the descriptor.
+func (s *Snapshot) joinMappings(f *openFile) error {
+	const why = "which a mapping of the file may also hold"
+	in := s.survey.inspector
+	if in == nil {
+		return errors.New(why)
+	}
+	mapped, err1 := in.MappedFiles(s.p.PID)
+	own, err2 := in.Descriptors(s.p.PID)
+	i := slices.IndexFunc(own[f.inode], func(d inspect.Descriptor) bool { return holderOf(d) == f.holder })
+	if err := cmp.Or(err1, err2); err != nil {
+		return fmt.Errorf("%s: %w", why, err)
+	} else if i < 0 {
+		return errors.New(why)
+	}
+	for _, a := range s.areas {
+		if a.Inode != f.Inode {
+			continue
+		}
+		if pid := s.otherUser(a); pid != 0 {
+			return fmt.Errorf("which process %d may share", pid)
+		}
+		if mapped[a.Start] == own[f.inode][i].File {
+			a.LockedAs = new(int32(f.fd))
+		}
 	}
 	return nil
+}
+
+// mapLocked maps an area from the open file description of one of the process's descriptors.
+func (r *Restorer) mapLocked(b *inject.Batch, a *Area) error {
+	i := slices.IndexFunc(r.Files, func(f *File) bool { return f.first() == int(a.GetLockedAs()) })
+	if i < 0 || r.Files[i].Kind != "file" || r.Files[i].Inode != a.Inode {
+		return fmt.Errorf("%w: the mapping at %#x has no descriptor", ErrDamaged, a.Start)
+	}
+	fd, err := reopenFile(r, r.Files[i])
+	if err == nil {
+		r.mapped[r.Files[i]] = fd
+		r.lend(b, fd)
+		a.mapAgain(b)
+	}
+	return err
 }
 
 // lockAgain follows mapAgain.

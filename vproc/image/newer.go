@@ -7,6 +7,8 @@ import "slices"
 func (p *Process) hasNewerState() bool {
 	return p.VdsoCopy != 0 || p.usesKeys() || p.FutureLocks != 0 || p.RemovedDirectories != 0 ||
 		slices.ContainsFunc(p.Threads, func(t *Thread) bool { return t.Policy != nil || len(t.Modes) > 0 }) ||
-		slices.ContainsFunc(p.Areas, func(a *Area) bool { return a.Policy != nil || a.Lock != nil }) ||
+		slices.ContainsFunc(p.Areas, func(a *Area) bool {
+			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil
+		}) ||
 		slices.ContainsFunc(p.Files, func(f *File) bool { return f.Owner != nil })
 }
