@@ -24,12 +24,13 @@ func (in *Inspector) Descriptors(pid int) (map[uint64][]Descriptor, error) {
 func collect(program, pid int, wanted func(inode, file uint64) bool) (map[uint64][]Descriptor, error) {
 	found := map[uint64][]Descriptor{}
 	var incomplete error
-	err := each(program, pid, func(ids, file, inode uint64) {
+	err := each(program, pid, func(ids, file, inode uint64) bool {
 		if pid := int32(ids); pid == unfinished {
 			incomplete = unix.E2BIG
 		} else if pid != 0 && wanted(inode, file) { // 0: it has just been reaped
 			found[inode] = append(found[inode], Descriptor{pid, int32(ids >> 32), file})
 		}
+		return true
 	})
 	return found, cmp.Or(err, incomplete)
 }

@@ -160,8 +160,9 @@ func (a *assembler) load(iterator string, body asm.Instructions) int {
 	return fd
 }
 
-// each runs a program for a thread, or with 0 for all, and passes the words of each record to take.
-func each(program, tid int, take func(a, b, c uint64)) error {
+// each runs a program for a thread, or with 0 for all, and passes the words of each record to take until that returns
+// false.
+func each(program, tid int, take func(a, b, c uint64) bool) error {
 	fd, err := sys.Iterate(program, tid)
 	if err != nil {
 		return err
@@ -179,7 +180,9 @@ func each(program, tid int, take func(a, b, c uint64)) error {
 			return errors.New("a BPF iterator has returned part of a record")
 		}
 		for b := buffer[:n]; len(b) > 0; b = b[recordSize:] {
-			take(binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint64(b[16:]))
+			if word := binary.LittleEndian.Uint64; !take(word(b), word(b[8:]), word(b[16:])) {
+				return nil
+			}
 		}
 	}
 }

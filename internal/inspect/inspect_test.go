@@ -105,3 +105,32 @@ func TestMappings(t *testing.T) {
 		}
 	}
 }
+
+// The output for one process can need several reads, and end anywhere in the last.
+func TestManyMappingsAndDescriptors(t *testing.T) {
+	in := load(t)
+	f, err := os.Open("/proc/self/exe")
+	testkit.Must(t, err)
+	defer func() { _ = f.Close() }()
+	var st unix.Stat_t
+	testkit.Must(t, unix.Fstat(int(f.Fd()), &st))
+	var starts []uint64
+	for range 700 {
+		page, err1 := unix.Mmap(int(f.Fd()), 0, 1, unix.PROT_READ, unix.MAP_SHARED)
+		fd, err2 := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+		testkit.Must(t, errors.Join(err1, err2))
+		t.Cleanup(func() { _, _ = unix.Munmap(page), unix.Close(fd) })
+		if starts = append(starts, uint64(reflect.ValueOf(page).Pointer())); len(starts) < 400 {
+			continue
+		}
+		all, err1 := in.Mappings(os.Getpid())
+		files, err2 := in.MappedFiles(os.Getpid())
+		own, err3 := in.Descriptors(os.Getpid())
+		testkit.Must(t, errors.Join(err1, err2, err3))
+		descriptors := own[st.Ino]
+		all = slices.DeleteFunc(all, func(m Mapping) bool { return files[m.Start] != descriptors[0].File })
+		if len(all) != len(starts) || len(descriptors) != len(starts)+1 {
+			t.Fatalf("found %d mappings and %d duplicates of %d", len(all), len(descriptors)-1, len(starts))
+		}
+	}
+}

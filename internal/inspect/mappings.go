@@ -47,9 +47,24 @@ func (m Mapping) Flags() (names []string, ok bool) {
 	return names, m.flags>>len(flagNames) == 0
 }
 
+// eachMapping is each for a program whose records begin with the addresses of a mapping. If the output needs several
+// reads, the kernel never reports its end, but repeats the last part (task_vma_seq_stop in kernel/bpf/task_iter.c).
+func eachMapping(program, pid int, take func(start, end, value uint64)) error {
+	const tags = 1<<12 - 1
+	var lastStart, lastEnd uint64
+	return each(program, pid, func(start, end, value uint64) bool {
+		if end&^tags < lastEnd || end&^tags == lastEnd && start&^tags == lastStart {
+			return false
+		}
+		lastStart, lastEnd = start&^tags, end&^tags
+		take(start, end, value)
+		return true
+	})
+}
+
 // Mappings returns those of a process in ascending order, without [vsyscall].
 func (in *Inspector) Mappings(pid int) (all []Mapping, err error) {
-	err = each(in.mappings, pid, func(start, end, flags uint64) {
+	err = eachMapping(in.mappings, pid, func(start, end, flags uint64) {
 		all = append(all, Mapping{Start: start &^ 1, End: end &^ 3, Private: start&1 != 0, HasPolicy: end&1 != 0,
 			MayShareTables: end&2 != 0, flags: flags})
 	})
@@ -102,20 +117,21 @@ func (a *assembler) sharesTables() asm.Instructions {
 // MappedFiles returns the open file description of each mapping of a file, by the mapping's start. See Descriptor.File.
 func (in *Inspector) MappedFiles(pid int) (map[uint64]uint64, error) {
 	files := map[uint64]uint64{}
-	return files, each(in.mappedFiles, pid, func(start, file, _ uint64) { files[start] = file })
+	return files, eachMapping(in.mappedFiles, pid, func(start, _, file uint64) { files[start] = file })
 }
 
 // mappedFiles returns the equivalent of
 //
 //	if (vma && vma->vm_file)
-//		write(vma->vm_start, vma->vm_file, vma->vm_file);
+//		write(vma->vm_start, vma->vm_end, vma->vm_file);
 func (a *assembler) mappedFiles() asm.Instructions {
 	const of = "vm_area_struct"
 	return asm.Instructions{
 		a.member(object, arguments, "bpf_iter__task_vma", "vma", asm.DWord), asm.JEq.Imm(object, 0, "skip"),
 		a.member(asm.R0, object, of, "vm_start", asm.DWord), put(0, asm.R0, asm.DWord),
+		a.member(asm.R0, object, of, "vm_end", asm.DWord), put(8, asm.R0, asm.DWord),
 		a.member(asm.R0, object, of, "vm_file", asm.DWord), asm.JEq.Imm(asm.R0, 0, "skip"),
-		put(8, asm.R0, asm.DWord), put(16, asm.R0, asm.DWord),
+		put(16, asm.R0, asm.DWord),
 	}
 }
 
