@@ -252,13 +252,17 @@ func (r *Restorer) room(in *Inode) (int, error) {
 	}
 	// Without set-user-ID: its file system may have been mounted with nosuid.
 	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)),
-		unix.Fchmod(fd, in.Mode&0o777))
+		unix.Fchmod(fd, in.Mode&0o1777))
 }
 
-func (r *Restorer) sealInodes() (err error) {
+// finishInodes is for those that have got their content.
+func (r *Restorer) finishInodes() (err error) {
 	for n := range r.carried {
-		_, failed := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_ADD_SEALS, int(r.Inodes[n-1].Seals))
-		err = cmp.Or(err, failed)
+		in, fd := r.Inodes[n-1], r.found[n-1]
+		times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(in.Modified)}
+		_, err1 := unix.FcntlInt(uintptr(fd), unix.F_SETFL, r.originals[n])
+		_, err2 := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, int(in.Seals))
+		err = cmp.Or(err, err1, err2, unix.UtimesNano(ownLink(fd), times))
 	}
 	return err
 }
@@ -287,14 +291,14 @@ func (r *Restorer) reopenToMap(n uint32, flags int) (int, error) {
 	return r.reopen(n, flags)
 }
 
-// reopenToUse is like reopen for a File. Only one of those gets the original description.
+// reopenToUse is like reopen for a File. Only one of those gets the original description, whose flags finishInodes sets:
+// O_APPEND would misplace the content.
 func (r *Restorer) reopenToUse(n uint32, flags int) (int, error) {
-	if !r.hasOriginal(n, flags) || r.originals[n] || flags&unix.O_DSYNC != 0 { // F_SETFL cannot set that
+	if !r.hasOriginal(n, flags) || r.originals[n] != 0 || flags&unix.O_DSYNC != 0 { // F_SETFL cannot set that
 		return r.reopen(n, flags)
 	}
-	r.originals[n] = true
-	_, err := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_SETFL, flags)
-	return r.found[n-1], err
+	r.originals[n] = flags
+	return r.found[n-1], nil
 }
 
 // openAgain makes another open file description for a descriptor of this process.

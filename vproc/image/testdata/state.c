@@ -155,8 +155,11 @@ int main(int argc, char **argv) {
 	} else if (IS("executable memfd")) {
 		int fd = memfd_create("true", 0), from = open("/bin/true", O_RDONLY);
 		for (int n; (n = read(from, text, sizeof text)) > 0;) write(fd, text, n);
-		mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+		mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0), fcntl(fd, F_SETFL, O_APPEND);
+		futimens(fd, (struct timespec[]){{1}, {4711}});
 		EACH if (use) {
+			struct stat now;
+			CHECK(fstat(fd, &now) == 0 && now.st_mtime == 4711 && fcntl(fd, F_GETFL) & O_APPEND);
 			if (!fork()) fexecve(fd, (char *[]){"true", 0}, environ), _exit(errno);
 			CHECK(wait(&status) > 0 && status == 0);
 		}
