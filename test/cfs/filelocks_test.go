@@ -176,6 +176,5 @@ for d in sys.argv[1:]:
 func unlinkedOnTwoNodes(c *harness.Cluster) {
 	c.Expect(nil, harness.DialogPrelude+`run sh -c 'exec 5>/srv/gone; while read l; do echo $l >&5; echo $l; done'; ask a
 mkfifo $D/ready $D/go; onnode 2 sh -c 'exec 5</srv/gone; rm /srv/gone; echo; read _; cat <&5 >/srv/seen' <>$D/go >$D/ready &
-read _ <$D/ready; migrate 2 $P 2>&1 | grep -o 'open on another node'; ask b; echo >$D/go; wait $!; cat /srv/seen
-until migrate 2 $P >/dev/null 2>&1; do sleep 0.05; done; end`, "^a\nopen on another node\nb\na\nb\nstatus 0\n$")
+read _ <$D/ready; migrate 2 $P >/dev/null; ask b; echo >$D/go; wait $!; cat /srv/seen; end`, "^a\nb\na\nb\nstatus 0\n$")
 }

@@ -11,6 +11,7 @@ import (
 func TestMovedStateOnCFS(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 3)
+	c.Script(1, "mkdir -m 777 /srv/open")
 	const program = harness.DialogPrelude + `cd /srv; run /usr/bin/python3 -uc '
 import ctypes, fcntl, os, signal, socket, sys
 libc = ctypes.CDLL(None); libc.mmap.restype = ctypes.c_void_p
@@ -39,9 +40,15 @@ ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
 	c.Expect(nil, program+`ask 'lock(3, int)'; for n in 2 1; do migrate $n $P >/dev/null; ask 'count()'; held; done
 ask 'os.close(fd)'; held; migrate 3 $P >/dev/null; held; ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
 		"^None\n4\n5\nNone\n0\nfree\nstatus 0\n$")
-	c.Expect(nil, program+`mkdir -p a/b/c; ask 'os.chdir("a/b/c")'; rm -r a/b
-for n in 2 3 1; do migrate $n $P >/dev/null; ask 'os.mkdir("new")'; done; ls -A a; end`,
-		"^None\n(No such file or directory\n){3}status 0\n$")
+	c.Expect(nil, program+`mkdir -p a/b/c; ask 'os.chdir("a/b/c"), os.open("..", 0)'; rm -r a/b
+for n in 2 3 1; do migrate $n $P >/dev/null; ask 'os.mkdir("new")'; ask 'os.readlink("/proc/self/fd/3")'; done; ls -A a; end`,
+		"^\\(None, 3\\)\n(No such file or directory\n/srv/a/b \\(deleted\\)\n){3}status 0\n$")
+	// Files without a name stay the same files. The second still has another name.
+	c.Expect(harness.Nobody(), program+`cd open; ask 'os.open("open", os.O_TMPFILE | os.O_RDWR), os.open("open/first", os.O_CREAT | os.O_RDWR)'
+ln first second; rm first; was=$(ask 'os.fstat(3)[:2]')
+for n in 2 3 1 2; do migrate $([ $n = 3 ] && echo --memory pre) $n $P >/dev/null; ask "os.write(3, b'$n'), os.write(4, b'$n'), os.fstat(3)[:2] == $was"; done
+ask 'os.pread(3, 9, 0), os.fstat(3).st_nlink, os.fstat(4).st_nlink'; end; cat second`,
+		"^\\(3, 4\\)\n(\\(1, 1, True\\)\n){4}\\(b'2312', 0, 1\\)\nstatus 0\n2312$")
 	c.Expect(nil, program+`ask 'listen()'; for n in 2 3 1; do migrate $n $P >/dev/null; ask 'signalled(0), signalled(0)'
 bash -c 'echo x >/dev/udp/127.0.0.1/4711'; ask 'signalled(20), s.recv(1)'; done; end`,
 		"^None\n(\\(True, False\\)\n\\(True, b'x'\\)\n){3}status 0\n$")

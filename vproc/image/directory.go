@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
@@ -14,41 +15,82 @@ import (
 	"ssi/vproc/inject"
 )
 
-// A working directory that has been removed is empty for ever, but ".." still leads to its former parent. So the
-// description names the nearest ancestor that exists. The target creates as many directories below that, opens the
+// A directory that has been removed is empty for ever, but ".." still leads to its former parent. So its Inode has the
+// path of the nearest ancestor that exists, and the names below that. The target creates these directories, opens the
 // last, and removes them.
 const (
 	removedSuffix = " (deleted)"
-	// maxRemoved is the greatest number of removed directories.
+	// maxRemoved is the greatest number of such names.
 	maxRemoved = 64
 )
 
 // takeDirectory describes the working directory.
 func (s *Snapshot) takeDirectory() error {
-	name, err := os.Readlink(s.path("cwd"))
+	link := s.path("cwd")
+	name, err := os.Readlink(link)
 	if s.Directory = []byte(name); err != nil || !strings.HasSuffix(name, removedSuffix) {
 		return err
 	}
-	for at := s.path("cwd"); s.RemovedDirectories <= maxRemoved; at += "/.." {
-		name, removed, err := lookAtDirectory(at)
-		if err != nil {
-			return fmt.Errorf("its working directory has been removed: %w", err)
-		} else if s.Directory = []byte(name); !removed {
-			return nil
-		}
-		s.RemovedDirectories++
+	n, removed, err := s.takeRemoved(link)
+	if err != nil {
+		return fmt.Errorf("its removed working directory: %w", err)
+	} else if removed {
+		s.RemovedDirectory = n
 	}
-	return fmt.Errorf("its working directory and more than %d of its ancestors have been removed", maxRemoved)
+	return nil
 }
 
-func lookAtDirectory(path string) (name string, removed bool, err error) {
+// takeOpenRemoved describes an open file if it is a removed directory.
+func (s *Snapshot) takeOpenRemoved(f *openFile) (is bool, err error) {
+	var st unix.Statx_t
+	if !strings.HasSuffix(f.link, removedSuffix) || isOfKernel(f) ||
+		unix.Statx(f.own, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st) != nil ||
+		st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return false, nil
+	}
+	if f.Inode, is, err = s.takeRemoved(f.path()); !is {
+		return false, err
+	}
+	f.Kind, f.Offset, f.stat.Mode = "file", 0, uint32(st.Mode)
+	return true, cmp.Or(f.takeLocks(), f.takeOwner())
+}
+
+// takeRemoved returns the number of the directory to which a link of /proc leads, if that has been removed.
+func (s *Snapshot) takeRemoved(link string) (n uint32, removed bool, _ error) {
+	in := &Inode{}
+	for at := link; ; at += "/.." {
+		name, st, removed, err := lookAtDirectory(at)
+		switch {
+		case err != nil || !removed && at == link:
+			return 0, false, err
+		case len(in.Removed) > maxRemoved:
+			return 0, false, fmt.Errorf("more than %d of its ancestors have been removed", maxRemoved)
+		case at == link:
+			in.Device, in.Number = unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino
+			in.Mode, in.User, in.Group = uint32(st.Mode), st.Uid, st.Gid
+		}
+		if in.Path = []byte(name); !removed {
+			break
+		}
+		in.Removed = slices.Insert(in.Removed, 0, []byte(path.Base(strings.TrimSuffix(name, removedSuffix))))
+	}
+	key := [2]uint64{in.Device, in.Number}
+	if s.numbers[key] == 0 {
+		s.addInode(in, link)
+	}
+	return s.numbers[key], true, nil
+}
+
+func lookAtDirectory(path string) (name string, st unix.Statx_t, removed bool, err error) {
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return "", false, err
+		return "", st, false, err
 	}
 	defer func() { _ = unix.Close(fd) }()
 	name, err = os.Readlink(ownLink(fd))
-	return name, strings.HasSuffix(name, removedSuffix) && isRemoved(fd), err // a name can end like that, too
+	// A server may have forgotten it, and the name of an existing directory can have the suffix too.
+	err = cmp.Or(err, unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS, &st))
+	return name, st, strings.HasSuffix(name, removedSuffix) && isRemoved(fd), err
 }
 
 func isRemoved(fd int) bool {
@@ -57,50 +99,63 @@ func isRemoved(fd int) bool {
 	return err == nil && st.Nlink == 0 || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE)
 }
 
+// findDirectory follows findInodes.
 func (r *Restorer) findDirectory() error {
-	if r.directory >= 0 || r.RemovedDirectories == 0 && strings.HasPrefix(string(r.Directory), "/proc/") {
-		return nil // see isOfKernel
-	}
-	fd, err := r.look(r.Directory)
-	if err != nil {
-		return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
-	}
-	if r.RemovedDirectories > 0 && !r.Provisional {
-		if r.directory, err = r.makeRemoved(fd); err != nil {
-			return fmt.Errorf("recreate its removed working directory in %s: %w", r.Directory, err)
+	switch {
+	case r.RemovedDirectory > uint32(len(r.found)):
+		return fmt.Errorf("%w: invalid working directory", ErrDamaged)
+	case r.RemovedDirectory != 0:
+		r.directory = r.found[r.RemovedDirectory-1]
+	case r.directory < 0 && !strings.HasPrefix(string(r.Directory), "/proc/"): // see isOfKernel
+		if _, err := r.look(r.Directory); err != nil {
+			return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
 		}
 	}
 	return nil
 }
 
-// makeRemoved returns a removed directory below parent. It changes neither owner nor mode, because a user could
-// replace the directory in between.
-func (r *Restorer) makeRemoved(parent int) (dir int, err error) {
-	if r.RemovedDirectories > maxRemoved {
-		return -1, ErrDamaged
+// makeRemoved returns a removed directory.
+func (r *Restorer) makeRemoved(in *Inode) (int, error) {
+	dir, err := r.look(in.Path)
+	if err != nil || r.Provisional || r.DryRun {
+		return -1, err
 	}
-	name := ".ssi-removed-" + rand.Text()
-	var parents []int
-	for dir = parent; err == nil && len(parents) < int(r.RemovedDirectories); {
-		if err = unix.Mkdirat(dir, name, 0o755); err == nil {
-			parents = append(parents, dir)
-			dir, err = r.keep(unix.Openat(dir, name, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0))
+	dirs, names := []int{dir}, []string{}
+	for _, name := range in.Removed {
+		made := path.Base(string(name))
+		if err = unix.Mkdirat(dir, made, 0o700); errors.Is(err, unix.EEXIST) {
+			made = ".ssi-removed-" + rand.Text()
+			err = unix.Mkdirat(dir, made, 0o700)
+		}
+		if err != nil {
+			break
+		}
+		names = append(names, made)
+		dir, err = r.keep(unix.Openat(dir, made, unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0))
+		if dirs = append(dirs, dir); err != nil {
+			break
 		}
 	}
-	for _, parent := range slices.Backward(parents) {
-		err = cmp.Or(err, unix.Unlinkat(parent, name, unix.AT_REMOVEDIR))
+	for i, name := range slices.Backward(names) {
+		err = cmp.Or(err, unix.Unlinkat(dirs[i], name, unix.AT_REMOVEDIR))
 	}
-	if err == nil && !isRemoved(dir) {
-		err = errors.New("another process has replaced it")
-	} else if err == nil { // as fchdir(2) will
-		err = unix.Faccessat2(dir, "", unix.X_OK, unix.AT_EMPTY_PATH)
+	// Only a removed directory may be given away: a user could have put another in its place.
+	for _, dir := range dirs[1:] {
+		if err == nil && !isRemoved(dir) {
+			err = errors.New("another process has replaced it")
+		} else if err == nil {
+			err = cmp.Or(unix.Fchown(dir, int(in.User), int(in.Group)), unix.Fchmod(dir, in.Mode&0o7777))
+		}
 	}
-	return dir, err
+	if err != nil {
+		return -1, fmt.Errorf("recreate a removed directory: %w", err)
+	}
+	return dir, nil
 }
 
 // enterDirectory is for a process that has r.directory as descriptor 0.
 func (r *Restorer) enterDirectory(b *inject.Batch) {
-	if r.RemovedDirectories > 0 {
+	if r.RemovedDirectory != 0 {
 		b.Call("enter its removed working directory", unix.SYS_FCHDIR, 0)
 	} else {
 		r.entered = b.Try(unix.SYS_FCHDIR, 0) // an NFS server may refuse root

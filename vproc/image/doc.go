@@ -24,6 +24,8 @@
 //	locks.go        locks on CFS files
 //	mappedlocks.go  locks that mappings hold
 //	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
+//	unlinked.go     CFS files that have lost their names
+//	directory.go    the working directory, and removed directories
 //	writes.go       unsynced and failed writes to CFS files
 //	shared.go       memory shared between nodes
 //

@@ -43,10 +43,12 @@ func describeEpoll(s *Snapshot, f *openFile) error {
 	if f.Passed {
 		return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
 	}
+	seen := map[uint64]bool{} // one descriptor can have named several files
 	for _, w := range watchesIn(f.info) {
-		if !sys.Watches(s.p.PID, f.fd, int(w.fd)) {
+		if seen[w.fd] || !sys.Watches(s.p.PID, f.fd, int(w.fd)) {
 			return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", w.fd)
 		}
+		seen[w.fd] = true
 		if w.disarmed() {
 			if err := s.checkDisarmed(int(w.fd)); err != nil {
 				return err

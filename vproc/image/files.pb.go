@@ -48,6 +48,9 @@ type Inode struct {
 	Home          uint32                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`
 	Alias         string                 `protobuf:"bytes,20,opt,name=alias,proto3" json:"alias,omitempty"`                              // another path of an open file of /dev/shm
 	WriteError    uint32                 `protobuf:"varint,21,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // an errno that the process has yet to get: see writes.go
+	Removed       [][]byte               `protobuf:"bytes,70,rep,name=removed,proto3" json:"removed,omitempty"`                          // from version 5 on: names below path; see directory.go
+	Handle        []byte                 `protobuf:"bytes,71,opt,name=handle,proto3" json:"handle,omitempty"`                            // a path of a CFS file that has lost its name: see unlinked.go
+	Shared        bool                   `protobuf:"varint,72,opt,name=shared,proto3" json:"shared,omitempty"`                           // from version 5 on: other processes have that file too, so a copy will not do
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,6 +230,27 @@ func (x *Inode) GetWriteError() uint32 {
 		return x.WriteError
 	}
 	return 0
+}
+
+func (x *Inode) GetRemoved() [][]byte {
+	if x != nil {
+		return x.Removed
+	}
+	return nil
+}
+
+func (x *Inode) GetHandle() []byte {
+	if x != nil {
+		return x.Handle
+	}
+	return nil
+}
+
+func (x *Inode) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
 }
 
 // File is an open file description.
@@ -596,7 +620,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\x8b\x04\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xd5\x04\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -620,7 +644,10 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x04home\x18\x13 \x01(\rR\x04home\x12\x14\n" +
 	"\x05alias\x18\x14 \x01(\tR\x05alias\x12\x1f\n" +
 	"\vwrite_error\x18\x15 \x01(\rR\n" +
-	"writeError\"\xac\x04\n" +
+	"writeError\x12\x18\n" +
+	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
+	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
+	"\x06shared\x18H \x01(\bR\x06shared\"\xac\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +

@@ -76,50 +76,50 @@ func (Keyring) EnumDescriptor() ([]byte, []int) {
 }
 
 type Process struct {
-	state              protoimpl.MessageState `protogen:"open.v1"`
-	Machine            *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	Threads            []*Thread              `protobuf:"bytes,2,rep,name=threads,proto3" json:"threads,omitempty"` // the main one first
-	Credentials        *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	Areas              []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"`           // by their addresses
-	Layout             []uint64               `protobuf:"varint,5,rep,packed,name=layout,proto3" json:"layout,omitempty"` // the addresses of struct prctl_mm_map
-	Auxv               []byte                 `protobuf:"bytes,6,opt,name=auxv,proto3" json:"auxv,omitempty"`
-	Inodes             []*Inode               `protobuf:"bytes,7,rep,name=inodes,proto3" json:"inodes,omitempty"` // they are named by their number here, from 1
-	Files              []*File                `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
-	Exe                uint32                 `protobuf:"varint,9,opt,name=exe,proto3" json:"exe,omitempty"` // an inode
-	Directory          []byte                 `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
-	Actions            map[int32][]byte       `protobuf:"bytes,11,rep,name=actions,proto3" json:"actions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // struct sigaction of the kernel, by signal
-	Pending            [][]byte               `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`                                                                            // siginfo_t
-	Itimers            [][]byte               `protobuf:"bytes,13,rep,name=itimers,proto3" json:"itimers,omitempty"`                                                                            // struct itimerval, by ITIMER_
-	Timers             []*Timer               `protobuf:"bytes,14,rep,name=timers,proto3" json:"timers,omitempty"`                                                                              // by their ids
-	Realtime           int64                  `protobuf:"varint,15,opt,name=realtime,proto3" json:"realtime,omitempty"`                                                                         // its clocks, in nanoseconds
-	Monotonic          int64                  `protobuf:"varint,16,opt,name=monotonic,proto3" json:"monotonic,omitempty"`
-	Boottime           int64                  `protobuf:"varint,17,opt,name=boottime,proto3" json:"boottime,omitempty"`
-	Limits             []uint64               `protobuf:"varint,18,rep,packed,name=limits,proto3" json:"limits,omitempty"` // soft and hard, by RLIMIT_
-	Umask              uint32                 `protobuf:"varint,19,opt,name=umask,proto3" json:"umask,omitempty"`
-	Tunables           map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // files of /proc/PID
-	Settings           map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                    // by the option of prctl(2) that sets them
-	Barriers           uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                                               // what it has registered for by membarrier(2)
-	Size               int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                                       // bytes of the pages that it has written to, and of its unlinked files
-	Children           []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                                                // from version 2 on
-	Ancestors          [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                                              // for who moves it
-	DryRun             bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                                     // the same
-	Controls           map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // the limits of its cgroup, by their files
-	Set                []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                                          // from version 3 on: the name of those that it moves with; see set.go
-	Members            []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
-	HugePages          map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
-	Used               []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
-	Context            uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
-	UsesTiles          bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
-	Provisional        bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
-	VdsoText           []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
-	VdsoCopy           uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
-	Keys               uint32                 `protobuf:"varint,72,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                                       // from version 5 on: a bit for each protection key that it has allocated
-	LoginUser          *uint32                `protobuf:"varint,73,opt,name=login_user,json=loginUser,proto3,oneof" json:"login_user,omitempty"`
-	Keyring            Keyring                `protobuf:"varint,74,opt,name=keyring,proto3,enum=ssi.image.Keyring" json:"keyring,omitempty"`
-	FutureLocks        uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                      // from version 5 on: flags of mlockall(2)
-	RemovedDirectories uint32                 `protobuf:"varint,76,opt,name=removed_directories,json=removedDirectories,proto3" json:"removed_directories,omitempty"` // from version 5 on: its working directory is so far below directory; see directory.go
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Machine          *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Threads          []*Thread              `protobuf:"bytes,2,rep,name=threads,proto3" json:"threads,omitempty"` // the main one first
+	Credentials      *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	Areas            []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"`           // by their addresses
+	Layout           []uint64               `protobuf:"varint,5,rep,packed,name=layout,proto3" json:"layout,omitempty"` // the addresses of struct prctl_mm_map
+	Auxv             []byte                 `protobuf:"bytes,6,opt,name=auxv,proto3" json:"auxv,omitempty"`
+	Inodes           []*Inode               `protobuf:"bytes,7,rep,name=inodes,proto3" json:"inodes,omitempty"` // they are named by their number here, from 1
+	Files            []*File                `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
+	Exe              uint32                 `protobuf:"varint,9,opt,name=exe,proto3" json:"exe,omitempty"` // an inode
+	Directory        []byte                 `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
+	Actions          map[int32][]byte       `protobuf:"bytes,11,rep,name=actions,proto3" json:"actions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // struct sigaction of the kernel, by signal
+	Pending          [][]byte               `protobuf:"bytes,12,rep,name=pending,proto3" json:"pending,omitempty"`                                                                            // siginfo_t
+	Itimers          [][]byte               `protobuf:"bytes,13,rep,name=itimers,proto3" json:"itimers,omitempty"`                                                                            // struct itimerval, by ITIMER_
+	Timers           []*Timer               `protobuf:"bytes,14,rep,name=timers,proto3" json:"timers,omitempty"`                                                                              // by their ids
+	Realtime         int64                  `protobuf:"varint,15,opt,name=realtime,proto3" json:"realtime,omitempty"`                                                                         // its clocks, in nanoseconds
+	Monotonic        int64                  `protobuf:"varint,16,opt,name=monotonic,proto3" json:"monotonic,omitempty"`
+	Boottime         int64                  `protobuf:"varint,17,opt,name=boottime,proto3" json:"boottime,omitempty"`
+	Limits           []uint64               `protobuf:"varint,18,rep,packed,name=limits,proto3" json:"limits,omitempty"` // soft and hard, by RLIMIT_
+	Umask            uint32                 `protobuf:"varint,19,opt,name=umask,proto3" json:"umask,omitempty"`
+	Tunables         map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // files of /proc/PID
+	Settings         map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                    // by the option of prctl(2) that sets them
+	Barriers         uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                                               // what it has registered for by membarrier(2)
+	Size             int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                                       // bytes of the pages that it has written to, and of its unlinked files
+	Children         []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                                                // from version 2 on
+	Ancestors        [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                                              // for who moves it
+	DryRun           bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                                     // the same
+	Controls         map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // the limits of its cgroup, by their files
+	Set              []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                                          // from version 3 on: the name of those that it moves with; see set.go
+	Members          []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
+	HugePages        map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
+	Used             []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
+	Context          uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
+	UsesTiles        bool                   `protobuf:"varint,61,opt,name=uses_tiles,json=usesTiles,proto3" json:"uses_tiles,omitempty"`                                                                            // it has the permission for AMX
+	Provisional      bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
+	VdsoText         []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
+	VdsoCopy         uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
+	Keys             uint32                 `protobuf:"varint,72,opt,name=keys,proto3" json:"keys,omitempty"`                                                                                                       // from version 5 on: a bit for each protection key that it has allocated
+	LoginUser        *uint32                `protobuf:"varint,73,opt,name=login_user,json=loginUser,proto3,oneof" json:"login_user,omitempty"`
+	Keyring          Keyring                `protobuf:"varint,74,opt,name=keyring,proto3,enum=ssi.image.Keyring" json:"keyring,omitempty"`
+	FutureLocks      uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                // from version 5 on: flags of mlockall(2)
+	RemovedDirectory uint32                 `protobuf:"varint,76,opt,name=removed_directory,json=removedDirectory,proto3" json:"removed_directory,omitempty"` // from version 5 on: the inode of its working directory, if that has been removed
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Process) Reset() {
@@ -432,9 +432,9 @@ func (x *Process) GetFutureLocks() uint32 {
 	return 0
 }
 
-func (x *Process) GetRemovedDirectories() uint32 {
+func (x *Process) GetRemovedDirectory() uint32 {
 	if x != nil {
-		return x.RemovedDirectories
+		return x.RemovedDirectory
 	}
 	return 0
 }
@@ -1292,7 +1292,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xef\r\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xeb\r\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1337,8 +1337,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
 	"login_user\x18I \x01(\rH\x00R\tloginUser\x88\x01\x01\x12,\n" +
 	"\akeyring\x18J \x01(\x0e2\x12.ssi.image.KeyringR\akeyring\x12!\n" +
-	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12/\n" +
-	"\x13removed_directories\x18L \x01(\rR\x12removedDirectories\x1a:\n" +
+	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12+\n" +
+	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +

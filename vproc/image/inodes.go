@@ -167,7 +167,11 @@ func (r *Restorer) findInodes() error {
 			fd, err = r.findShared(in)
 		case in.Alias != "":
 			fd, err = r.findAliased(in)
-		case err == nil:
+		case len(in.Removed) > 0:
+			fd, err = r.makeRemoved(in)
+		case err == nil && in.Common != 0:
+			err = r.offer(CommonKey{true, in.Common}, fd)
+		case err == nil, in.Shared:
 		case in.Described:
 			fd, err = r.common(CommonKey{true, in.Common})
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
@@ -213,7 +217,10 @@ func (r *Restorer) look(name []byte) (int, error) {
 
 // find looks for the same inode, or for one that is as good for who only reads it.
 func (r *Restorer) find(in *Inode) (int, error) {
-	if in.Unlinked || in.Object != "" || in.Alias != "" || r.repeats {
+	if len(in.Handle) > 0 && !r.repeats {
+		return r.findByHandle(in)
+	}
+	if in.Unlinked || in.Object != "" || in.Alias != "" || len(in.Removed) > 0 || r.repeats {
 		return -1, unix.ENOENT
 	}
 	fd, err := r.look(in.Path)

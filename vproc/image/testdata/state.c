@@ -181,8 +181,14 @@ int main(int argc, char **argv) {
 	} else if (IS("watched directory")) {
 		NEED(fcntl(open(".", O_RDONLY), F_NOTIFY, DN_CREATE) == 0);
 	} else if (IS("removed directory")) {
-		mkdir("a", 0700), mkdir("a/b", 0700), chdir("a/b"), rmdir("../b"), rmdir("../../a"), mkdir("../../a", 0700);
-		EACH CHECK(!getcwd(text, 63) && creat("new", 0600) < 0 && errno == ENOENT && mkdir("../new", 0700) < 0 && !access("../../a", 0));
+		struct stat open_one, current;
+		mkdir("a", 0700), mkdir("a/b", 0750), chdir("a/b"), chown(".", 4711, 0);
+		int fd = open(".", O_RDONLY);
+		rmdir("../b"), rmdir("../../a"), mkdir("../../a", 0700);
+		EACH {
+			CHECK(!getcwd(text, 63) && creat("new", 0600) < 0 && errno == ENOENT && mkdir("../new", 0700) < 0 && !access("../../a", 0));
+			CHECK(!fstat(fd, &open_one) && !stat(".", &current) && open_one.st_ino == current.st_ino && current.st_uid == 4711);
+		}
 	} else if (IS("directory named as removed")) {
 		mkdir("a (deleted)", 0700), chdir("a (deleted)");
 		EACH CHECK(mkdir("new", 0700) == 0 && rmdir("new") == 0);
