@@ -114,7 +114,7 @@ func (a *assembler) sharesTables() asm.Instructions {
 	}
 }
 
-// MappedFiles returns the open file description of each mapping of a file, by the mapping's start. See Descriptor.File.
+// MappedFiles returns the Descriptor.File of each mapping of a file, by the mapping's start.
 func (in *Inspector) MappedFiles(pid int) (map[uint64]uint64, error) {
 	files := map[uint64]uint64{}
 	return files, eachMapping(in.mappedFiles, pid, func(start, _, file uint64) { files[start] = file })

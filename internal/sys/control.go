@@ -165,7 +165,10 @@ func InMounts(pid int, f func() error) error {
 }
 
 // Kinds of the owner of a file: F_OWNER_TID and F_OWNER_PID. The third is a process group.
-const OwnerThread, OwnerProcess = 0, 1
+const (
+	OwnerThread = iota
+	OwnerProcess
+)
 
 // Owner returns who gets the signals of a file (F_GETOWN_EX in fcntl(2)). id is 0 if nobody does.
 func Owner(fd int) (kind, id int32, err error) {

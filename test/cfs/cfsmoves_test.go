@@ -40,8 +40,7 @@ for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'c.syscall(0x5501)'; locks | 
 cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\nNone\ngot\nstatus 0\n$")
 	}
 	for _, takes := range []string{
-		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped,
-		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + `; os.close(f)`,
+		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + mapped + `; os.close(f)`,
 		`fcntl.flock(f, fcntl.LOCK_EX); parent = os.getpid()
 os.fork() or (c.prctl(1, 9), os.getppid() == parent and c.pause(), os._exit(0))`,
 	} {

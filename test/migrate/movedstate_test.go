@@ -32,10 +32,15 @@ for line in sys.stdin:
 held() { for n in 1 2 3; do onnode $n flock -n /srv/counters echo free </dev/null; done; }
 `
 	c.Expect(nil, program+`ask 'lock(3)'; for n in 2 3 1; do migrate $n $P >/dev/null; ask 'count()'; held; done
-exec 7<counters; migrate 2 $P 2>&1 | grep -o 'may share the lock'; exec 7<&-
-ask 'libc.munmap(at, 4096), lock(1)'; migrate 2 $P >/dev/null; held
+ask 'libc.munmap(at, 4096), lock(1)'; exec 7<counters; migrate 2 $P >/dev/null; held
 ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,
-		"^None\n1\n2\n3\nmay share the lock\n\\(0, None\\)\n0\nfree\nstatus 0\n$")
+		"^None\n1\n2\n3\n\\(0, None\\)\n0\nfree\nstatus 0\n$")
+	// A large file would be mapped through a backing file if a writer opened it first.
+	c.Expect(nil, program+`ask 'lock(3), os.truncate("counters", 1 << 20)'
+onnode 2 sh -c 'exec 5<>/srv/counters; migrate 2 '$P' 5>&- 2>&1' </dev/null | grep -o 'might not keep its lock'
+for n in 3 1; do migrate $n $P >/dev/null; held; done; ssi checkpoint -k $P $D/image; wait 2>/dev/null
+flock -w 20 counters true; run ssi restart $D/image; ask 'os.truncate("counters", 4096)'; held; end`,
+		"^\\(None, None\\)\nmight not keep its lock\nNone\nstatus 0\n$")
 	// The descriptor and the mapping both hold the lock.
 	c.Expect(nil, program+`ask 'lock(3, int)'; for n in 2 1; do migrate $n $P >/dev/null; ask 'count()'; held; done
 ask 'os.close(fd)'; held; migrate 3 $P >/dev/null; held; ask 'libc.munmap(at, 4096)'; flock -w 20 counters echo free; end`,

@@ -42,11 +42,13 @@ func (s *Snapshot) takeDirectory() error {
 
 // takeOpenRemoved describes an open file if it is a removed directory.
 func (s *Snapshot) takeOpenRemoved(f *openFile) (is bool, err error) {
-	var st unix.Statx_t
-	if !strings.HasSuffix(f.link, removedSuffix) || isOfKernel(f) ||
-		unix.Statx(f.own, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st) != nil ||
-		st.Mode&unix.S_IFMT != unix.S_IFDIR {
+	if !strings.HasSuffix(f.link, removedSuffix) || isOfKernel(f) {
 		return false, nil
+	}
+	var st unix.Statx_t
+	err = unix.Statx(f.own, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st)
+	if err != nil || st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return false, err
 	}
 	if f.Inode, is, err = s.takeRemoved(f.path()); !is {
 		return false, err

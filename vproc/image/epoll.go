@@ -15,8 +15,8 @@ import (
 
 // Values of an epoll are descriptor, events and data of each file that it watches.
 //
-// A watch with EPOLLONESHOT is disarmed after its event: it has no events, not even EPOLLHUP and EPOLLERR. epoll_ctl(2)
-// always adds those two, so the restore makes the watch fire once.
+// A watch with EPOLLONESHOT is disarmed after its event: it has no events, not even EPOLLHUP and EPOLLERR.
+// epoll_ctl(2) always adds those two, so the restore makes the watch fire once.
 const (
 	// watchFlags is EP_PRIVATE_BITS of fs/eventpoll.c.
 	watchFlags = unix.EPOLLWAKEUP | unix.EPOLLONESHOT | unix.EPOLLET | unix.EPOLLEXCLUSIVE

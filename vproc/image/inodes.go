@@ -298,8 +298,8 @@ func (r *Restorer) reopenToMap(n uint32, flags int) (int, error) {
 	return r.reopen(n, flags)
 }
 
-// reopenToUse is like reopen for a File. Only one of those gets the original description, whose flags finishInodes sets:
-// O_APPEND would misplace the content.
+// reopenToUse is like reopen for a File. Only one of those gets the original description, whose flags finishInodes
+// sets: O_APPEND would misplace the content.
 func (r *Restorer) reopenToUse(n uint32, flags int) (int, error) {
 	if !r.hasOriginal(n, flags) || r.originals[n] != 0 || flags&unix.O_DSYNC != 0 { // F_SETFL cannot set that
 		return r.reopen(n, flags)

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -12,15 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/inspect"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 )
 
-// A mapping keeps its open file description, and with it a lock of flock(2), after the last descriptor is closed. A JVM
-// holds its hsperfdata file in this way. Without a descriptor, that description cannot be asked for its locks.
-// However, if the process has taken a lock that none of its descriptors holds, and no other process has the file, then
-// the mapping holds it.
+// A mapping keeps its open file description, and with it a lock of flock(2), after the last descriptor is closed.
+// A JVM holds its hsperfdata file in this way. Without a descriptor, that description cannot be asked for its locks.
+// However, if the process has taken a lock that none of its descriptors holds, and no other process can hold it, then
+// the mapping does.
 
 // takeMappedLocks finds the locks that only a shared mapping holds.
 func (s *Snapshot) takeMappedLocks() error {
@@ -100,7 +102,8 @@ func (s *Snapshot) flocksByDescriptor(n uint32) (count int) {
 func (s *Snapshot) takeMappedLock(a area, locks []*Lock) error {
 	another := func(o area) bool { return o.Inode == a.Inode && o.Area != a.Area }
 	if len(locks) > 1 || slices.ContainsFunc(s.areas, another) {
-		return fmt.Errorf("the file is locked, and the mapping that holds the lock is not known; %w", socket.ErrBusy)
+		return fmt.Errorf("it has a lock on the file, and the mapping that holds the lock is not known; %w",
+			socket.ErrBusy)
 	}
 	in := s.Inodes[a.Inode-1]
 	s.findOthers()
@@ -111,11 +114,33 @@ func (s *Snapshot) takeMappedLock(a area, locks []*Lock) error {
 	return nil
 }
 
-// otherUser returns another process that has the file of an area open or mapped, or 0.
+// mayHaveLocks is false if the descriptor has been closed, or no lock was taken through it.
+func (h holder) mayHaveLocks(onCFS bool) bool {
+	if !onCFS {
+		info, _ := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
+		return bytes.Contains(info, []byte("\nlock:"))
+	}
+	pidfd, err := unix.PidfdOpen(h.pid, 0)
+	fd := -1
+	if err == nil {
+		fd, err = unix.PidfdGetfd(pidfd, h.fd, 0)
+		_ = unix.Close(pidfd)
+	}
+	if err != nil {
+		return !errors.Is(err, unix.EBADF) && !errors.Is(err, unix.ESRCH)
+	}
+	defer func() { _ = unix.Close(fd) }()
+	locks, err := ManagedLocks(fd)
+	return len(locks) > 0 || err != nil && !errors.Is(err, unix.EBADF) // that is for O_PATH
+}
+
+// otherUser returns another process that has the file of an area mapped, or open with locks; or 0.
 func (s *Snapshot) otherUser(a area) int {
 	path := string(s.Inodes[a.Inode-1].Path)
-	if holders := s.others.holders(path, a.inode()); len(holders) > 0 {
-		return holders[0].pid
+	for _, h := range s.others.holders(path, a.inode()) {
+		if h.mayHaveLocks(s.cfs[s.Inodes[a.Inode-1].Device]) {
+			return h.pid
+		}
 	}
 	if s.set != nil { // its members are not among the others
 		for _, f := range s.set.files {
@@ -123,8 +148,9 @@ func (s *Snapshot) otherUser(a area) int {
 				return f.pid
 			}
 		}
+		same := func(o area) bool { return o.file == a.file }
 		for _, p := range s.set.members {
-			if p != s.p && slices.ContainsFunc(parseAreas(string(p.Maps)), func(o area) bool { return o.file == a.file }) {
+			if p != s.p && slices.ContainsFunc(parseAreas(string(p.Maps)), same) {
 				return p.PID
 			}
 		}
@@ -175,6 +201,42 @@ func (r *Restorer) mapLocked(b *inject.Batch, a *Area) error {
 		a.mapAgain(b)
 	}
 	return err
+}
+
+// minPassthrough is the size of the smallest CFS file whose opens may pass through to a backing file.
+const minPassthrough = 64 << 10
+
+// checkMappedLocks fails if a mapping might not keep its lock here. A mapping that passes through holds the backing
+// file instead of the locked one. The first open on a node decides for all, and one for reading does not pass through
+// unless the file is read-only (attachBacking in package cfs/client). So this opens each file for reading, and checks
+// that no other process has been first.
+func (r *Restorer) checkMappedLocks(pid int) error {
+	all := others{but: func(other int) bool { return other == pid || other == os.Getpid() }}
+	for _, a := range r.Areas {
+		if a.Lock == nil || a.Inode == 0 || r.Provisional || r.repeats {
+			continue
+		}
+		in := r.Inodes[a.Inode-1]
+		if !in.Networked || in.Size < minPassthrough {
+			continue
+		}
+		if in.Mode&0o222 == 0 {
+			return fmt.Errorf("its mapping of the read-only file %s might not keep its lock", in.Path)
+		}
+		fd, err := r.reopen(a.Inode, unix.O_RDONLY)
+		var st unix.Stat_t
+		if err = cmp.Or(err, unix.Fstat(fd, &st)); err != nil {
+			return err
+		}
+		if all.files == nil {
+			all.files = map[string][]holder{}
+			all.readLinks()
+		}
+		if err := all.unused(&Inode{Path: in.Path, Device: st.Dev, Number: st.Ino}, st.Ino); err != nil {
+			return fmt.Errorf("its mapping of %s might not keep its lock: %w", in.Path, err)
+		}
+	}
+	return nil
 }
 
 // lockAgain follows mapAgain.

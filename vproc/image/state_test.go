@@ -65,6 +65,7 @@ func TestStateIsRefused(t *testing.T) {
 			"one-shot watch of an empty pipe": "is not armed again",
 			"foreign owner":                   "F_SETOWN",
 			"watched directory":               "F_NOTIFY",
+			"lock of a sibling":               "may share the lock",
 			"lock of two mappings":            "the mapping that holds the lock is not known",
 		} {
 			t.Run(state, func(t *testing.T) {

@@ -53,6 +53,12 @@ static int readable(char *at) {
 // sibling ends when the process of a pidfd does.
 static int sibling(void *pidfd) { return poll(&(struct pollfd){(long)pidfd, POLLIN}, 1, -1); }
 
+static void spawn(int flags) {
+	long pidfd = syscall(SYS_pidfd_open, getpid(), 0);
+	CHECK(clone(sibling, (char *)malloc(65536) + 65536, flags | CLONE_PARENT | SIGCHLD, (void *)pidfd) > 0);
+	if (flags != CLONE_FILES) close(pidfd);
+}
+
 static int signalled(int signal, int fd) {
 	sigset_t set;
 	siginfo_t info;
@@ -131,7 +137,7 @@ int main(int argc, char **argv) {
 		}
 	} else if (IS("shared descriptors") || IS("shared directory") || IS("shared memory")) {
 		int flag = IS("shared descriptors") ? CLONE_FILES : IS("shared directory") ? CLONE_FS : CLONE_VM;
-		CHECK(clone(sibling, (char *)malloc(65536) + 65536, flag | CLONE_PARENT | SIGCHLD, (void *)syscall(SYS_pidfd_open, getpid(), 0)) > 0);
+		spawn(flag);
 	} else if (IS("time stamp counter")) {
 		NEED(prctl(PR_SET_TSC, PR_TSC_SIGSEGV) == 0);
 	} else if (IS("descriptor table")) {
@@ -192,9 +198,10 @@ int main(int argc, char **argv) {
 	} else if (IS("directory named as removed")) {
 		mkdir("a (deleted)", 0700), chdir("a (deleted)");
 		EACH CHECK(mkdir("new", 0700) == 0 && rmdir("new") == 0);
-	} else if (IS("lock of a mapping") || IS("lock of two mappings")) {
+	} else if (IS("lock of a mapping") || IS("lock of two mappings") || IS("lock of a sibling")) {
 		int fd = open("counters", O_RDWR | O_CREAT, 0600);
 		ftruncate(fd, 4096), flock(fd, LOCK_EX);
+		if (IS("lock of a sibling")) spawn(0);
 		char *counters = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 		if (IS("lock of two mappings")) mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0);
 		close(fd);
