@@ -23,7 +23,7 @@ type ending struct {
 
 func (n *node) obey() *ending {
 	e := &ending{n: n, ends: make(chan string, 8)}
-	o := Orders{Cluster: n.c, Log: slog.New(slog.DiscardHandler), End: func(action, cause string) { e.ends <- action + "/" + cause }}
+	o := Orders{Cluster: n.c, Log: slog.New(slog.DiscardHandler), End: func(action, cause string, _ bool) { e.ends <- action + "/" + cause }}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { o.Run(ctx) })

@@ -27,7 +27,7 @@ const (
 
 // Inspector has the loaded programs. It is safe for concurrent use.
 type Inspector struct {
-	descriptors, holders, mappings int
+	descriptors, holders, mappings, mappedFiles int
 
 	mu     sync.Mutex // guards the content of filter
 	filter *ebpf.Map
@@ -46,6 +46,7 @@ func Load() (*Inspector, error) {
 	}
 	in.holders = a.load("task", a.holders(in.filter.FD()))
 	in.descriptors, in.mappings = a.load("task_file", a.descriptors()), a.load("task_vma", a.mappings())
+	in.mappedFiles = a.load("task_vma", a.mappedFiles())
 	if err = a.err; err == nil {
 		err = in.checkFlags()
 	}
@@ -59,7 +60,10 @@ func Load() (*Inspector, error) {
 // Close unloads the programs. in may be nil.
 func (in *Inspector) Close() {
 	if in != nil {
-		_, _, _, _ = unix.Close(in.descriptors), unix.Close(in.holders), unix.Close(in.mappings), in.filter.Close()
+		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles} {
+			_ = unix.Close(program)
+		}
+		_ = in.filter.Close()
 	}
 }
 
@@ -156,8 +160,9 @@ func (a *assembler) load(iterator string, body asm.Instructions) int {
 	return fd
 }
 
-// each runs a program for a thread, or with 0 for all, and passes the words of each record to take.
-func each(program, tid int, take func(a, b, c uint64)) error {
+// each runs a program for a thread, or with 0 for all, and passes the words of each record to take until that returns
+// false.
+func each(program, tid int, take func(a, b, c uint64) bool) error {
 	fd, err := sys.Iterate(program, tid)
 	if err != nil {
 		return err
@@ -175,7 +180,9 @@ func each(program, tid int, take func(a, b, c uint64)) error {
 			return errors.New("a BPF iterator has returned part of a record")
 		}
 		for b := buffer[:n]; len(b) > 0; b = b[recordSize:] {
-			take(binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint64(b[16:]))
+			if word := binary.LittleEndian.Uint64; !take(word(b), word(b[8:]), word(b[16:])) {
+				return nil
+			}
 		}
 	}
 }

@@ -135,7 +135,7 @@ func (e *evaluation) compare() {
 		}
 		return f.Program.Version
 	})
-	differ(Notice, "kernels", "boot the same kernel on all nodes: migration between different kernels may fail",
+	differ(Notice, "kernels", "boot the same kernel on all nodes: a migrated program may miss a feature",
 		func(f api.NodeFacts) string { return f.Kernel })
 }
 

@@ -158,7 +158,11 @@ setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	for _, n := range []string{"1", "2", "3"} {
 		c.WaitProcesses(3, "sleep 9876"+n, 1)
 	}
-	c.Expect(nil, "clusternode_shutdown -h --drain -N 3 | sort", `^(\d+ has moved to node [12], .*\n){3}Group \d+ \("sleep"\) stays: .* pinned.*\nNode 3: poweroff now.\n$`)
+	const pinned = `Job \d+ \("sleep"\) depends on node 3: .* pinned.*\n`
+	c.ExpectStatus(nil, "clusternode_shutdown -h --drain -N 3", 1, `^(Job \d+ .* has moved from node 3 to node [12], .*\n){2}`+pinned+"$",
+		"work would be lost with node 3")
+	c.WaitState(1, 3, api.Up)
+	c.Expect(nil, "clusternode_shutdown -h --drain --force -N 3", "^"+pinned+"Node 3: poweroff now.\n$")
 	c.WaitState(1, 3, api.Down)
 	c.Expect(nil, "where_pid $(pgrep -xf 'sleep 98763')", "^1\n$")
 	c.Expect(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")

@@ -12,23 +12,28 @@
 // entry per kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters and cgroup limits. In
 // addition:
 //
-//	stream.go     the stream format
-//	others.go     which other processes have a file
-//	precopy.go    memory sent before the process is frozen
-//	postcopy.go   memory that may arrive after the process continues
-//	set.go        resources shared by several processes
-//	xsave.go      registers of another processor; also instructions.go, loader.go and vdso.go
-//	huge.go       special cases for hugetlbfs memory, which is otherwise handled like unlinked files
-//	cfs.go        special cases for CFS files
-//	locks.go      locks on CFS files
-//	writes.go     unsynced and failed writes to CFS files
-//	shared.go     memory shared between nodes
+//	stream.go       the stream format
+//	others.go       which other processes have a file
+//	precopy.go      memory sent before the process is frozen
+//	postcopy.go     memory that may arrive after the process continues
+//	set.go          resources shared by several processes
+//	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
+//	vdsocopy.go     the vDSO of another kernel
+//	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files
+//	cfs.go          special cases for CFS files
+//	locks.go        locks on CFS files
+//	mappedlocks.go  locks that mappings hold
+//	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
+//	unlinked.go     CFS files that have lost their names
+//	directory.go    the working directory, and removed directories
+//	writes.go       unsynced and failed writes to CFS files
+//	shared.go       memory shared between nodes
 //
 // Calls for a frozen process must come from the thread that seized it. The package has no goroutines; Commons has a
 // lock.
 //
 // Only x86-64 is supported. A process may have maxChildren children, a description of maxHead bytes, and timer IDs up
-// to maxTimer. Restoring requires the same kernel, and a CPU with all features of the previous one.
+// to maxTimer. Restoring requires a CPU with all features of the previous one.
 //
 // The package must never restore an image written by a non-root user, because the image determines the process's
 // credentials. It must never act as root on information that only the process supplied, give the process a file

@@ -1,14 +1,22 @@
 package image
 
-import "sync/atomic"
+import (
+	"os"
+	"sync/atomic"
+)
 
 // Host has the facts about this machine that stay the same while it runs, and buffers for images. A daemon keeps one,
 // so that no process is frozen while they are determined. It is safe for concurrent use.
 type Host struct {
 	machine         *Machine // what programs have found out about it, and rely on
 	vdso            []byte   // unchanged; nil if there is none
+	kernelAreas     []*Area  // of this process
+	vdsoSymbols     *vdsoSymbols
+	vdsoError       error // why there are no vdsoSymbols
 	clockPatch      clockPatch
 	masterOfFilters bool
+	loginUser       *uint32 // that of this process, as the following
+	sessionKeyring  bool
 
 	buffers    chan []byte                // free ones
 	lastMounts atomic.Pointer[mountFacts] // most processes have the same mounts
@@ -23,11 +31,17 @@ const (
 
 // NewHost examines this machine.
 func NewHost() (*Host, error) {
-	vdso, err := ownVdso()
+	areas, err := kernelAreas()
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{vdso: vdso, clockPatch: findClockPatch(vdso), masterOfFilters: masterOfFilters()}
+	vdso, err := ownVdso(areas)
+	if err != nil {
+		return nil, err
+	}
+	h := &Host{vdso: vdso, kernelAreas: areas, clockPatch: findClockPatch(vdso), masterOfFilters: masterOfFilters()}
+	h.vdsoSymbols, h.vdsoError = parseVdso(vdso)
+	h.loginUser, h.sessionKeyring = loginUserOf(os.Getpid()), hasSessionKeyring()
 	h.buffers = make(chan []byte, keptBuffers)
 	h.machine, err = thisMachine(vdso)
 	return h, err

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -166,7 +167,11 @@ func (r *Restorer) findInodes() error {
 			fd, err = r.findShared(in)
 		case in.Alias != "":
 			fd, err = r.findAliased(in)
-		case err == nil:
+		case len(in.Removed) > 0:
+			fd, err = r.makeRemoved(in)
+		case err == nil && in.Common != 0:
+			err = r.offer(CommonKey{Inode: true, Number: in.Common}, fd)
+		case err == nil, in.Shared:
 		case in.Described:
 			fd, err = r.common(CommonKey{Inode: true, Number: in.Common})
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
@@ -203,16 +208,6 @@ func (r *Restorer) tellLacks() error {
 	return r.move.Lacks(lacks)
 }
 
-func (r *Restorer) findDirectory() error {
-	if r.directory >= 0 || strings.HasPrefix(string(r.Directory), "/proc/") { // see isOfKernel
-		return nil
-	}
-	if _, err := r.look(r.Directory); err != nil {
-		return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
-	}
-	return nil
-}
-
 // look opens a path of the process as O_PATH. The kernel has told it without links: one that is there now was put in
 // its way.
 func (r *Restorer) look(name []byte) (int, error) {
@@ -222,7 +217,10 @@ func (r *Restorer) look(name []byte) (int, error) {
 
 // find looks for the same inode, or for one that is as good for who only reads it.
 func (r *Restorer) find(in *Inode) (int, error) {
-	if in.Unlinked || in.Object != "" || in.Alias != "" || r.repeats {
+	if len(in.Handle) > 0 && !r.repeats {
+		return r.findByHandle(in)
+	}
+	if in.Unlinked || in.Object != "" || in.Alias != "" || len(in.Removed) > 0 || r.repeats {
 		return -1, unix.ENOENT
 	}
 	fd, err := r.look(in.Path)
@@ -261,13 +259,17 @@ func (r *Restorer) room(in *Inode) (int, error) {
 	}
 	// Without set-user-ID: its file system may have been mounted with nosuid.
 	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)),
-		unix.Fchmod(fd, in.Mode&0o777))
+		unix.Fchmod(fd, in.Mode&0o1777))
 }
 
-func (r *Restorer) sealInodes() (err error) {
+// finishInodes is for those that have got their content.
+func (r *Restorer) finishInodes() (err error) {
 	for n := range r.carried {
-		_, failed := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_ADD_SEALS, int(r.Inodes[n-1].Seals))
-		err = cmp.Or(err, failed)
+		in, fd := r.Inodes[n-1], r.found[n-1]
+		times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(in.Modified)}
+		_, err1 := unix.FcntlInt(uintptr(fd), unix.F_SETFL, r.originals[n])
+		_, err2 := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, int(in.Seals))
+		err = cmp.Or(err, err1, err2, unix.UtimesNano(ownLink(fd), times))
 	}
 	return err
 }
@@ -281,9 +283,38 @@ func (r *Restorer) reopen(n uint32, flags int) (int, error) {
 	return fd, nil
 }
 
+// A file cannot be executed while it is open for writing, unless that is the description that memfd_create(2) has
+// returned (alloc_file_pseudo in fs/file_table.c). So the process gets that description where it may have had it.
+func (r *Restorer) hasOriginal(n uint32, flags int) bool {
+	return r.carried[n] && flags&(unix.O_ACCMODE|unix.O_PATH) == unix.O_RDWR &&
+		bytes.HasPrefix(r.Inodes[n-1].Path, []byte("/memfd:"))
+}
+
+// reopenToMap is like reopen for a mapping.
+func (r *Restorer) reopenToMap(n uint32, flags int) (int, error) {
+	if r.hasOriginal(n, flags) {
+		return r.found[n-1], nil
+	}
+	return r.reopen(n, flags)
+}
+
+// reopenToUse is like reopen for a File. Only one of those gets the original description, whose flags finishInodes
+// sets: O_APPEND would misplace the content.
+func (r *Restorer) reopenToUse(n uint32, flags int) (int, error) {
+	if !r.hasOriginal(n, flags) || r.originals[n] != 0 || flags&unix.O_DSYNC != 0 { // F_SETFL cannot set that
+		return r.reopen(n, flags)
+	}
+	r.originals[n] = flags
+	return r.found[n-1], nil
+}
+
 // openAgain makes another open file description for a descriptor of this process.
 func (r *Restorer) openAgain(fd, flags int) (int, error) {
 	const ofCreation = unix.O_CREAT | unix.O_EXCL | unix.O_TRUNC | unix.O_NOFOLLOW | unix.O_TMPFILE
+	var st unix.Stat_t
+	if flags&unix.O_ASYNC != 0 && unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
+		flags &^= unix.O_ASYNC // open(2) would set it without effect, and askSIGIO would then change nothing
+	}
 	return r.keep(sys.OpenAgain(fd, flags&^ofCreation))
 }
 

@@ -169,10 +169,13 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 }
 
 func reopenFile(r *Restorer, f *File) (int, error) {
+	if fd, has := r.mapped[f]; has {
+		return fd, nil
+	}
 	if f.Inode == 0 || r.found[f.Inode-1] < 0 {
 		return reopenStream(r, f)
 	}
-	fd, err := r.reopen(f.Inode, int(f.Flags))
+	fd, err := r.reopenToUse(f.Inode, int(f.Flags))
 	if err == nil && f.Offset != 0 {
 		_, err = unix.Seek(fd, f.Offset, io.SeekStart)
 	}
