@@ -102,7 +102,7 @@ func (t *target) Commons() *image.Commons {
 	return t.group.commons
 }
 
-// awaitTurn waits for the earlier members of the group. It is for a process that is restored after the commit.
+// awaitTurn waits for the earlier members of the group. It is called after the commit.
 func (t *target) awaitTurn() {
 	for _, other := range t.predecessors {
 		select {

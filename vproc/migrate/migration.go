@@ -231,10 +231,14 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	stopAgain(r.Process)
 	t.reportReady()
 	r.Account().Book(p.PID)
-	if err = t.awaitDecision(); err == nil {
-		t.engine.resumeIPC(p, r.Notifications())
+	if err := t.awaitDecision(); err != nil {
+		return err
 	}
-	return err
+	if slices.ContainsFunc(r.Files, func(f *image.File) bool { return f.Common != 0 }) {
+		t.awaitTurn() // a shared socket works only after the member that has restored it has started it
+	}
+	t.engine.resumeIPC(p, r.Notifications())
+	return nil
 }
 
 // restoreHome is step 4 on the home node, where the surrogate becomes the process again. That is irreversible, so it

@@ -142,6 +142,7 @@ func (t *target) complete(m *interrupted) error {
 		}
 		return err
 	}
+	t.awaitTurn()
 	var in *image.Reader
 	var failed error
 	unsealed := t.atHome && !m.Target.Sealed
@@ -149,7 +150,7 @@ func (t *target) complete(m *interrupted) error {
 		if in, failed = t.storedImage(m); failed != nil {
 			return failed
 		}
-		if t.awaitTurn(); m.Parked == nil {
+		if m.Parked == nil {
 			return t.restoreAgain(in, m.files[len(t.kept):])
 		}
 	}
