@@ -226,7 +226,7 @@ func (r *roll) reboot(ctx context.Context, node id.Node) (err error) {
 			}
 		}
 	}
-	return fmt.Errorf("it is not healthy %v after the order to reboot: %v", bootTimeout, err)
+	return errno.New(errno.Other, "", 0, "it is not healthy %v after the order to reboot: %v", bootTimeout, err)
 }
 
 func (r *roll) checkHealth(ctx context.Context, s *api.ClusterStatus, info api.NodeInfo) error {

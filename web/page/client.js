@@ -54,7 +54,10 @@ export const migrate = (p, to) => call("migrate", { pid: p.pid, from: p.node, to
 /** @returns {Promise<Health>} */
 export const checkHealth = () => call("health");
 
-/** @param {"restart" | "move" | "logs"} action @param {Target} target @returns {Promise<{output: string}>} */
+/**
+ * @param {"restart" | "move" | "logs" | "drain" | "undrain"} action @param {Target} target
+ * @returns {Promise<{output: string}>}
+ */
 export const command = (action, target) => call(`command/${action}`, target);
 
 /** @param {number[]} uids @returns {Promise<Record<number, string>>} */

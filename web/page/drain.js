@@ -15,7 +15,7 @@ export function drainButton(view, m) {
   if (!view.moves || !action) return null;
   const [verb, progress, effect] = action, title = `${verb} ${m.name}`;
   const run = () => view.act(`${m.name} ${progress}.`, async () =>
-    (await command(verb.toLowerCase(), { node: m.node })).output.split("\n").at(-1) ?? "");
+    (await command(m.state === "UP" ? "drain" : "undrain", { node: m.node })).output.split("\n").at(-1) ?? "");
   return h("button", {
     class: "small", "aria-label": title, onClick: () => view.open(dialog(view, title, hint(effect), [[verb, run]])),
   }, verb);
