@@ -158,11 +158,12 @@ setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	for _, n := range []string{"1", "2", "3"} {
 		c.WaitProcesses(3, "sleep 9876"+n, 1)
 	}
-	const pinned = `Job \d+ \("sleep"\) depends on node 3: .* pinned.*\n`
-	c.ExpectStatus(nil, "clusternode_shutdown -h --drain -N 3", 1, `^(Job \d+ .* has moved from node 3 to node [12], .*\n){2}`+pinned+"$",
-		"work would be lost with node 3")
+	// The output of the first passes through node 3's rexecd.
+	const lost = `Job \d+ \("sh", 2 processes\) depends on node 3: .*pipe.*\nJob \d+ \("sleep"\) depends on node 3: .* pinned.*\n`
+	const moved = `^Job \d+ .* has moved from node 3 to node [12], .*\n`
+	c.ExpectStatus(nil, "clusternode_shutdown -h --drain -N 3", 1, moved+lost+"$", "work would be lost with node 3")
 	c.WaitState(1, 3, api.Up)
-	c.Expect(nil, "clusternode_shutdown -h --drain --force -N 3", "^"+pinned+"Node 3: poweroff now.\n$")
+	c.Expect(nil, "clusternode_shutdown -h --drain --force -N 3", moved+lost+"Node 3: poweroff now.\n$")
 	c.WaitState(1, 3, api.Down)
 	c.Expect(nil, "where_pid $(pgrep -xf 'sleep 98763')", "^1\n$")
 	c.Expect(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")

@@ -62,12 +62,12 @@ print(s.sigtimedwait([40], 0.2))'; ask ready; (for n in 2 3 2; do migrate $n $P;
 n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`, "^ready\nNone\nstatus 0\n$")
 
 	// A process that cannot migrate again keeps running where it is.
-	for script, why := range map[string]string{
-		fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir):            "permanently dropped",
-		"mkdir /srv/dir; cd /srv/dir; run cat; cd /; ask ok; migrate 2 $P; rmdir /srv/dir": "working directory",
-	} {
-		c.ExpectStatus(nil, harness.DialogPrelude+script+`; migrate 1 $P; ask ok; where_pid $P; kill $P`, 0, "^ok\n.* has moved .*\nok\n2\n$", why)
-	}
+	const goHome = `; migrate 1 $P; ask ok; where_pid $P; kill $P`
+	c.ExpectStatus(nil, harness.DialogPrelude+fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir)+goHome,
+		0, "^ok\n.* has moved .*\nok\n2\n$", "permanently dropped")
+	// The removal of its working directory is no obstacle.
+	c.Expect(nil, harness.DialogPrelude+"mkdir /srv/dir; cd /srv/dir; run cat; cd /; ask ok; migrate 2 $P; rmdir /srv/dir"+goHome,
+		"^ok\n(.* has moved .*\n){2}ok\n1\n$")
 
 	ownMoves(c, dir)
 	c.Expect(nil, harness.DialogPrelude+`sleep 600 & P=$!; asleep $P; for n in 2 3 0 2 -1; do echo $n >/proc/$P/goto; where_pid $P; done; kill $P

@@ -1,0 +1,131 @@
+package drain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// fakeCluster has three voters, and jobs of one process.
+type fakeCluster struct {
+	status api.ClusterStatus
+	hosts  map[id.PID]id.Node
+	pinned id.PID
+	events []string
+}
+
+const jobOf2, jobOf3 = id.PID(2<<15 + 7), id.PID(3<<15 + 7)
+
+func newFakeCluster() *fakeCluster {
+	c := &fakeCluster{hosts: map[id.PID]id.Node{jobOf2: 2, jobOf3: 3}}
+	for n := id.Node(1); n <= 3; n++ {
+		c.status.Nodes = append(c.status.Nodes, api.NodeInfo{Node: n, State: api.Up, Role: api.RoleVoter,
+			Incarnation: 1, Machine: &api.MachineReport{}})
+	}
+	return c
+}
+
+func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error {
+	switch p := params.(type) {
+	case api.StatusParams:
+		s := reply.(*api.ClusterStatus)
+		*s = c.status
+		s.Nodes = slices.Clone(s.Nodes)
+	case api.ListLoads:
+		reply.(*api.Loads).Loads = []api.Load{{Node: 1}, {Node: 2}, {Node: 3}}
+	case api.SurveyParams:
+		s := reply.(*api.Survey)
+		for pid, host := range c.hosts {
+			if host == p.Node {
+				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}})
+			}
+		}
+	case api.MigrateFrom:
+		if p.PID == c.pinned {
+			return errors.New("it is pinned")
+		} else if !p.DryRun {
+			c.hosts[p.PID] = p.To
+		}
+		reply.(*api.Migrated).With = []api.Migration{{From: p.Node, To: p.To}}
+	case api.SetStateParams:
+		c.status.Nodes[p.Node-1].State = p.State
+	case api.ShutdownParams:
+		c.status.Nodes[p.Node-1].Incarnation++
+		c.events = append(c.events, fmt.Sprint("reboot ", p.Node))
+		for pid, host := range c.hosts {
+			if host == p.Node {
+				c.events = append(c.events, fmt.Sprint("lost ", pid))
+			}
+		}
+	}
+	return nil
+}
+
+// roll changes a round and runs it.
+func (c *fakeCluster) roll(t *testing.T, before api.Round, p api.RoundParams) api.Round {
+	t.Helper()
+	round, err := Change(before, p)
+	testkit.Must(t, err)
+	r := Roller{Call: c.call, Store: func(context.Context, *api.Round) error { return nil },
+		HasRoot: func(_ context.Context, n id.Node) bool { return c.status.Nodes[n-1].Machine != nil }}
+	testkit.Must(t, r.Run(t.Context(), &round))
+	return round
+}
+
+func TestRoundStopsAndResumes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, start := newFakeCluster(), api.RoundParams{Action: api.RoundStart, Nodes: []id.Node{1, 2, 3}}
+		c.pinned = jobOf3
+		round := c.roll(t, api.Round{}, start)
+		testkit.Equal(t, "before the pinned job", c.events, []string{"reboot 1", "reboot 2"})
+		if !strings.Contains(round.Stopped, "node 3: work would be lost") ||
+			!strings.Contains(round.Log[len(round.Log)-1], "it is pinned") {
+			t.Fatalf("the round: %+v", round)
+		}
+		if _, err := Change(round, start); err == nil {
+			t.Error("a second round has started")
+		}
+		if cancelled, err := Change(round, api.RoundParams{Action: api.RoundCancel}); err != nil ||
+			!cancelled.Finished() {
+			t.Errorf("after a cancellation: %+v, %v", cancelled, err)
+		}
+
+		c.pinned = 0
+		round = c.roll(t, round, api.RoundParams{Action: api.RoundResume})
+		testkit.Equal(t, "finished", round.Finished(), true)
+		testkit.Equal(t, "the events", c.events, []string{"reboot 1", "reboot 2", "reboot 3"})
+		testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 2, jobOf3: 3})
+	})
+}
+
+func TestRoundStopsAtUnhealthyNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster()
+		c.status.Nodes[0].Machine = nil
+		round := c.roll(t, api.Round{}, api.RoundParams{Action: api.RoundStart, Nodes: []id.Node{1, 2}})
+		testkit.Equal(t, "the events", c.events, []string{"reboot 1"})
+		if !strings.Contains(round.Stopped, "has not mounted the root") {
+			t.Errorf("the round: %+v", round)
+		}
+	})
+}
+
+func TestDryRun(t *testing.T) {
+	c := newFakeCluster()
+	c.hosts[jobOf3], c.pinned = 2, jobOf3
+	var moved []id.PID
+	d := Drainer{Call: c.call, DryRun: true, Moved: func(m Move) { moved = append(moved, m.Job.PID) }}
+	result, err := d.Drain(t.Context(), 2)
+	testkit.Must(t, err)
+	testkit.Equal(t, "the jobs that could move", moved, []id.PID{jobOf2})
+	testkit.Equal(t, "the result", result.Describe(2), []string{`Job 98311 ("") depends on node 2: it is pinned`})
+	testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 2, jobOf3: 2})
+}

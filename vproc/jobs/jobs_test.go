@@ -1,0 +1,52 @@
+package jobs
+
+import (
+	"fmt"
+	"testing"
+
+	"ssi/internal/proc"
+	"ssi/internal/testkit"
+)
+
+func TestDivide(t *testing.T) {
+	const tty = 34816
+	process := func(pid, parent, session int32, name string, change func(*Process)) Process {
+		p := Process{PID: pid, Name: name, Relatives: proc.Relatives{Parent: parent, Group: pid, Session: session}}
+		if change != nil {
+			change(&p)
+		}
+		return p
+	}
+	onTerminal := func(p *Process) { p.Terminal, p.Terminals = tty, []int32{tty} }
+	piped := func(p *Process) { p.Shares = []string{"pipe"} }
+	guest := func(p *Process) { p.Guest = true }
+	for _, c := range []struct {
+		name string
+		all  []Process
+		want []string
+	}{
+		{"relatives and pipes", []Process{process(10, 1, 10, "a", nil), process(11, 10, 11, "b", piped),
+			process(20, 1, 20, "c", piped), process(21, 1, 20, "orphan", nil), process(30, 1, 30, "d", nil)},
+			[]string{"free [10 11 20 21] map[]", "free [30] map[]"}},
+		{"a login with nohup", []Process{process(10, 1, 10, "bash", onTerminal),
+			process(11, 10, 10, "make", func(p *Process) { p.Terminal = tty })},
+			[]string{"idle login [10] map[]", "free [11] map[]"}},
+		{"a login with an editor", []Process{process(10, 1, 10, "bash", onTerminal),
+			process(11, 10, 10, "vim", onTerminal)}, []string{"login [10 11] map[]"}},
+		{"tmux", []Process{process(10, 1, 10, "tmux", func(p *Process) { p.Masters = []int32{tty} }),
+			process(11, 10, 11, "vim", onTerminal)}, []string{"free [10 11] map[]"}},
+		{"other nodes", []Process{process(10, 1, 10, "a", guest), process(20, 1, 20, "b", guest),
+			process(21, 20, 20, "c", nil), process(30, 1, 30, "d", func(p *Process) { p.Away = 2 })},
+			[]string{"guests [10] map[]", "mixed [20 21] map[]", "free [] map[30:2]"}},
+		{"the caller", []Process{process(10, 1, 10, "sh", nil),
+			process(99, 10, 10, "ssi", func(p *Process) { p.Outputs = []string{"out"} }),
+			process(12, 10, 10, "tee", func(p *Process) { p.Input = "out" }), process(13, 10, 10, "job", nil)},
+			[]string{"free [13] map[]"}},
+	} {
+		var got []string
+		for _, job := range Divide(c.all, 99) {
+			got = append(got, fmt.Sprint(job.Kind, " ", job.PIDs, job.Away))
+		}
+		testkit.Equal(t, c.name, got, c.want)
+	}
+}
