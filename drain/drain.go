@@ -80,14 +80,16 @@ func (r *Result) Empty() bool { return len(r.Jobs)+len(r.Objects) == 0 }
 type pass struct {
 	*Drainer
 	node     id.Node
-	attempts map[id.PID]int   // by api.Job.PID
-	failures map[id.PID]error // likewise
-	network  id.Node          // has the jobs with sockets, which may expect each other at 127.0.0.1
+	attempts map[id.PID]int     // by api.Job.PID
+	failures map[id.PID]error   // likewise
+	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
+	network  id.Node            // has the jobs with sockets, which may expect each other at 127.0.0.1
 }
 
 // Drain migrates the jobs of a node. The node must already refuse new work, unless this is a dry run.
 func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
-	p := &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{}}
+	p := &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
+		gathered: map[id.PID]id.Node{}}
 	for range maxPasses {
 		survey, err := p.survey(ctx, node)
 		if err != nil {
@@ -168,11 +170,11 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 	case len(job.Away) > 0:
 		err = p.gather(ctx, job)
 	default:
-		home := id.Node(0)
+		first := p.gathered[job.PID]
 		if job.Kind == api.JobGuests {
-			home = job.PID.Home()
+			first = job.PID.Home()
 		}
-		err = p.toAny(ctx, job, job.Kind == api.JobFree, home)
+		err = p.toAny(ctx, job, job.Kind == api.JobFree, first)
 	}
 	if p.failures[job.PID] = err; err != nil || len(job.Away) == 0 {
 		p.attempts[job.PID]++
@@ -190,6 +192,7 @@ func (p *pass) gather(ctx context.Context, job api.Job) error {
 		if err := p.migrate(ctx, job, n, p.node, byNode[n], false); err != nil {
 			return fmt.Errorf("its processes on node %d cannot return: %w", n, err)
 		}
+		p.gathered[job.PID] = n
 	}
 	return nil
 }

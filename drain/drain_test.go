@@ -19,6 +19,7 @@ type fakeCluster struct {
 	status api.ClusterStatus
 	hosts  map[id.PID]id.Node
 	pinned id.PID
+	away   id.PID // has a surrogate on its home node
 	events []string
 }
 
@@ -44,7 +45,9 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 	case api.SurveyParams:
 		s := reply.(*api.Survey)
 		for pid, host := range c.hosts {
-			if host == p.Node {
+			if pid == c.away && pid.Home() == p.Node {
+				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Away: map[id.PID]id.Node{pid: host}})
+			} else if host == p.Node {
 				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}})
 			}
 		}
@@ -52,7 +55,7 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 		if p.PID == c.pinned {
 			return errors.New("it is pinned")
 		} else if !p.DryRun {
-			c.hosts[p.PID] = p.To
+			c.hosts[p.PID], c.away = p.To, 0
 		}
 		reply.(*api.Migrated).With = []api.Migration{{From: p.Node, To: p.To}}
 	case api.SetStateParams:
@@ -128,4 +131,15 @@ func TestDryRun(t *testing.T) {
 	testkit.Equal(t, "the jobs that could move", moved, []id.PID{jobOf2})
 	testkit.Equal(t, "the result", result.Describe(2), []string{`Job 98311 ("") depends on node 2: it is pinned`})
 	testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 2, jobOf3: 2})
+}
+
+func TestGatheredJobGoesBack(t *testing.T) {
+	for _, host := range []id.Node{1, 2} {
+		c := newFakeCluster()
+		c.hosts[jobOf3], c.away = host, jobOf3
+		result, err := (&Drainer{Call: c.call, Moved: func(Move) {}}).Drain(t.Context(), 3)
+		testkit.Must(t, err)
+		testkit.Equal(t, "empty", result.Empty(), true)
+		testkit.Equal(t, "its host", c.hosts[jobOf3], host)
+	}
 }

@@ -10,7 +10,9 @@ import (
 
 // Name returns the words with which a sentence about a job begins.
 func Name(job api.Job) string {
-	if n := len(job.PIDs) + len(job.Away); n > 1 {
+	if _, away := job.Away[job.PID]; away { // job.Name is that of a surrogate
+		return fmt.Sprintf("Job %d", job.PID)
+	} else if n := len(job.PIDs) + len(job.Away); n > 1 {
 		return fmt.Sprintf("Job %d (%q, %d processes)", job.PID, job.Name, n)
 	}
 	return fmt.Sprintf("Job %d (%q)", job.PID, job.Name)
