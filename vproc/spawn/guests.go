@@ -111,11 +111,10 @@ func (s *server) enterCgroup(dir int) error {
 	if st.Ino == s.cgroup {
 		return nil
 	}
-	at, name := dir, "cgroup.procs"
 	if dir < 0 {
-		at, name = unix.AT_FDCWD, filepath.Join(s.home, name)
+		dir = int(s.home.Fd())
 	}
-	fd, err := unix.Openat(at, name, unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	fd, err := unix.Openat(dir, "cgroup.procs", unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}

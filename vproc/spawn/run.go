@@ -35,8 +35,8 @@ type server struct {
 	hard bool   // it may change hard limits, and change them back
 	buf  []byte // of the last request
 
-	home   string // directory of its own cgroup; empty: there is none
-	cgroup uint64 // inode of that of the guests, if it is there; else 0
+	home   *os.File // its own cgroup, or nil. The path stops working when a new root takes over /sys.
+	cgroup uint64   // inode of that of the guests, if it is there; else 0
 
 	views Views
 }
@@ -65,12 +65,16 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		log.Error("spawn daemon", "op", "unshare", "err", err)
 		return 1
 	}
-	home := os.Getenv(keeper.CgroupEnv)
-	if home != "" {
+	var home *os.File
+	if dir := os.Getenv(keeper.CgroupEnv); dir != "" {
 		// Only a cgroup without processes can have controllers for those below it, as guests with limits need.
-		home = filepath.Join(home, keeper.LocalCgroup)
-		_ = os.Mkdir(home, 0o755) // or it is there
-		if err := os.WriteFile(filepath.Join(home, "cgroup.procs"), []byte("0"), 0); err != nil {
+		dir = filepath.Join(dir, keeper.LocalCgroup)
+		_ = os.Mkdir(dir, 0o755) // or it is there
+		err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte("0"), 0)
+		if err == nil {
+			home, err = os.OpenFile(dir, unix.O_PATH|unix.O_DIRECTORY, 0)
+		}
+		if err != nil {
 			log.Error("the spawn daemon cannot enter its cgroup", "op", "spawn", "err", err)
 			return 1
 		}
