@@ -69,8 +69,12 @@ func inside() int {
 		return pid, err
 	}
 	pid, err := fork()
-	if err != nil || pid < int(first)+reserved || pid >= int(end) {
+	if err != nil || pid < int(end)-bootFirst || pid >= int(end)-bootEnd {
 		return fail("the first PID is", pid, err)
+	}
+	w.Open()
+	if pid, err = fork(); err != nil || pid < int(first)+reserved || pid >= int(end)-margin {
+		return fail("the first PID after Open is", pid, err)
 	}
 	// Near the margin: the watcher must start the window anew.
 	if err := os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(int(end)-margin-5)), 0); err != nil {
