@@ -54,10 +54,10 @@ func TestRollingReboot(t *testing.T) {
 	if got := c.RunLogin(2, "", "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-ec", roundJobs); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
-	c.WaitMatch(2, "cd /srv/w; echo fifo* pool.ready*; pgrep -xc make; pgrep -c -r T -u 65534", `^fifo pool.ready\n1\n1\n$`)
-	c.WaitMatch(2, "pgrep -c -u 65534 python3", `^5\n$`)
+	c.WaitMatch(2, "cd /srv/w; echo pool.ready*; pgrep -c -r T -u 65534", `^pool.ready\n1\n$`)
 	const list = `ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E 'tmux|bash|make|xz|awk|python3' | sort`
-	before := c.Script(2, list)
+	c.WaitMatch(2, list+" | tee /srv/before | awk '{ print $4 }' | sort | xargs", `^awk bash make (python3 ){5}tmux: xz xz\n$`)
+	before := c.Script(2, "cat /srv/before")
 
 	c.StartJob(3, "round", "ssi reboot --rolling")
 	for n := range 3 {
@@ -86,6 +86,7 @@ done </dev/null >/dev/null 2>&1`)
 	c.Script(1, "clusternode_shutdown -r -N 2")
 	waitRebooted(c, 2)
 	c.WaitOutput(1, "cluster history | tail -1", "ssi drain")
+	c.WaitConsoleOutput(2, "ls /run/ssi", "\nroot\n")
 	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
 	c.WaitMatch(2, "where_pid "+first, "^[13]\n$")
 	host, _ := id.ParseNode(c.Script(1, "where_pid "+first))
@@ -97,7 +98,11 @@ done </dev/null >/dev/null 2>&1`)
 		c.WaitOutput(2, "cat /srv/signals", strings.TrimSpace(strings.Repeat("signal\n", i+1)))
 	}
 	c.Script(2, "kill -KILL "+second)
-	c.WaitMatch(1, "kill -0 "+second+" 2>&1; true", "No such process")
+	// Its child keeps its ID in use, as that of a session.
+	c.WaitMatch(2, "localview ps -e -o sid=,comm=", `(?m)^ *`+second+` ssi-standin$`)
+	for _, n := range []id.Node{1, 2} {
+		c.WaitMatch(n, "kill -0 "+second+" 2>&1; true", "No such process")
+	}
 
 	c.Expect(nil, "ssi undrain 2; where_pid "+first, `Node 2 takes work again.\n2\n$`)
 	c.WaitMatch(2, "localview pgrep -xc ssi-surrogate; true", "^0\n$")
@@ -108,7 +113,7 @@ func TestJobLeavesItsParent(t *testing.T) {
 	t.Parallel()
 	harness.StartCFS(t, 2).Expect(nil, `cd /srv; mkfifo ready
 setsid sh -c 'trap "exit 7" USR1; echo >ready; while :; do sleep 0.1; done' </dev/null >/dev/null 2>&1 &
-read line <ready; migrate -j 2 $! >/dev/null; where_pid $!; kill -USR1 $!; wait $!; echo $?`, "^2\n7\n$")
+cat ready >/dev/null; migrate -j 2 $! >/dev/null; where_pid $!; kill -USR1 $!; wait $!; echo $?`, "^2\n7\n$")
 }
 
 // TestSharedConnection: a member of a group does not run before another has started the socket that they share.
@@ -126,6 +131,6 @@ with open("ready", "w") as f: print(os.getpid(), file=f)
 while not os.path.exists("go"): time.sleep(0.05)
 c.send(b"x")
 with open("ready", "w") as f: print(os.wait()[1], file=f)' </dev/null >/dev/null 2>&1
-read pid <ready; for node in 2 3 2 3 1 2 3 2; do migrate -j $node $pid >/dev/null; done; migrate -j 1 $pid >/dev/null
+pid=$(cat ready); for node in 2 3 2 3 1 2 3 2; do migrate -j $node $pid >/dev/null; done; migrate -j 1 $pid >/dev/null
 touch go; cat ready`, "^0\n$")
 }

@@ -41,6 +41,8 @@ type Places interface {
 	EndJob(members []standin.Member)
 	// Reserve holds an ID with a placeholder until Unreserve. YieldReserved is like Yield for that placeholder.
 	Reserve(ctx context.Context, pid int32) error
+	// ReserveID is like Reserve, but no process has the ID as its PID.
+	ReserveID(ctx context.Context, pid int32) error
 	Unreserve(pid int32)
 	YieldReserved(pid int32) bool
 	// Tidy ends the placeholders that nothing needs, and waits until their IDs are free.

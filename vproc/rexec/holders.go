@@ -101,7 +101,7 @@ func (ht *holderTable) update(h *adoption.Holds) (r adoption.Result) {
 	for _, pid := range h.Others {
 		_, held := ht.held[int32(pid)]
 		// It usually fails because a holder is in that group or session.
-		if !held && ht.returning[int32(pid)] == 0 && ht.c.Places.Reserve(ht.ctx, int32(pid)) == nil {
+		if !held && ht.returning[int32(pid)] == 0 && ht.c.Places.ReserveID(ht.ctx, int32(pid)) == nil {
 			ht.reserved[int32(pid)] = true
 		}
 	}

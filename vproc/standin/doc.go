@@ -24,7 +24,7 @@
 // If the session already has surrogates or real processes on this node, one of its surrogates creates the first
 // placeholder (graft.go).
 //
-// A job that this node adopts is built from placeholders as a whole (job.go). Maker.Reserve holds an ID that an
+// A job that this node adopts is built from placeholders as a whole (job.go). Maker.ReserveID holds an ID that an
 // adopted process uses on another node.
 //
 // One goroutine reads reports and one terminates unused placeholders; Close waits for both. Maker.mu is held while

@@ -102,6 +102,8 @@ type Maker struct {
 	placed map[int32]int32     // processes that were made, and their parents
 	dying  map[int32]time.Time // stand-ins that were killed, and when
 
+	keepers map[int32]*standin // by the IDs that they hold; see ReserveID
+
 	terminals int // how many sessions got one
 }
 
@@ -111,6 +113,7 @@ func New(c Config) (*Maker, error) {
 	m := &Maker{
 		c: c, wake: make(chan struct{}, 1), stop: make(chan struct{}),
 		all: map[int32]*standin{}, placed: map[int32]int32{}, dying: map[int32]time.Time{},
+		keepers: map[int32]*standin{},
 	}
 	err := m.openFiles()
 	if err == nil {

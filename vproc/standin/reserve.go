@@ -4,16 +4,57 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
 )
 
-// Reserve keeps the kernel from allocating an ID until Unreserve. It fails with EEXIST if the ID is in use.
+// ReserveID keeps the kernel from allocating an ID until Unreserve. It fails with EEXIST if the ID is in use.
+//
+// The ID is only that of a placeholder's session, because kill(2) would find a process that had it as its PID.
+func (m *Maker) ReserveID(ctx context.Context, pid int32) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s := m.keepers[pid]; s != nil && m.living(s.pid) == s {
+		return nil
+	} else if err := m.reserve(ctx, pid); err != nil {
+		return err
+	}
+	leader := m.all[pid]
+	defer m.end(leader)
+	s, err := m.forkHelper(leader, unix.CLONE_PARENT, 0)
+	if err != nil {
+		return err
+	} else if err := m.join(s, wish{group: s.pid}); err != nil {
+		m.end(s)
+		return err
+	}
+	s.reserved, m.keepers[pid] = true, s
+	return nil
+}
+
+// Reserve creates a placeholder with a PID, for YieldReserved or Unreserve. It fails with EEXIST if that is in use,
+// other than by ReserveID.
 func (m *Maker) Reserve(ctx context.Context, pid int32) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.endKeeper(pid)
+	return m.reserve(ctx, pid)
+}
+
+// endKeeper reverts ReserveID.
+func (m *Maker) endKeeper(pid int32) {
+	if s := m.keepers[pid]; s != nil {
+		delete(m.keepers, pid)
+		m.end(s)
+		m.awaitEnd(s.pid)
+		m.dying[pid] = time.Now() // the kernel may free the number a little later
+	}
+}
+
+func (m *Maker) reserve(ctx context.Context, pid int32) error {
 	if s := m.living(pid); s != nil && s.reserved {
 		return nil
 	} else if s != nil {
@@ -35,10 +76,11 @@ func (m *Maker) Reserve(ctx context.Context, pid int32) error {
 	return err
 }
 
-// Unreserve ends the placeholder of Reserve, if there is one.
+// Unreserve ends the placeholder of Reserve or ReserveID, if there is one.
 func (m *Maker) Unreserve(pid int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.endKeeper(pid)
 	if s := m.all[pid]; s != nil && s.reserved {
 		m.end(s)
 	}
