@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -169,6 +170,7 @@ func (in *incoming) forwardSignals() {
 	}
 	// The caller has ended and will not reconnect. A read deadline does not run while the link is disconnected.
 	defer time.AfterFunc(protocol.CloseTimeout, func() { _ = in.conn.Close() }).Stop()
+	defer context.AfterFunc(in.runner.ctx, func() { _ = in.conn.Close() })()
 	for {
 		k, data, err := in.conn.next()
 		if err != nil {

@@ -25,6 +25,10 @@ func remoteClient(t *testing.T, listener int) (client, server int) {
 func (n *twoNodes) shutDownOwner() {
 	dir := n.t.TempDir()
 	n.owner.c.SavedFile, n.owner.c.EndMark = filepath.Join(dir, "saved"), dir
+	n.owner.HangUp()
+	if _, err := os.Stat(n.owner.c.SavedFile); err != nil {
+		n.t.Errorf("a daemon that is killed before Close loses its routes: %v", err)
+	}
 	n.owner.Close()
 	c := n.owner.c
 	c.EndMark = ""
