@@ -1,6 +1,7 @@
 package applet
 
 import (
+	"fmt"
 	"path/filepath"
 
 	"github.com/spf13/cobra"
@@ -15,7 +16,8 @@ func newMkLocalFile(*Env) *cobra.Command {
 including nodes that join later, starts with a copy of the current contents.
 The path becomes a link to ` + cfs.OwnDir + `,
 where each node sees its own copy. The copies of node 2 are in /cluster/node2.
-Some paths are node-local by default: /tmp, /etc/hostname, /etc/machine-id …
+Some paths are node-local by default: /var/tmp, /etc/hostname, /etc/machine-id …
+With /tmp as FILE, each node has an empty /tmp of its own from its next boot.
 
 mkglobalfile reverses the change. Requires root.`,
 		Example: `  mklocalfile /etc/fancontrol
@@ -31,8 +33,10 @@ func newMkGlobalFile(*Env) *cobra.Command {
 		Use: "mkglobalfile FILE...",
 		Long: `mkglobalfile reverses mklocalfile, so that all nodes share the files or
 directories again. This node's copy is kept, and the other copies are removed.
+With /tmp as FILE, the nodes of a CFS root share /tmp from their next boot.
 Requires root.`,
 		Example: `  mkglobalfile /etc/fancontrol
+  mkglobalfile /tmp
   onnode 2 mkglobalfile /etc/fancontrol`,
 		Args: Args(1, -1),
 		RunE: eachFile(cfs.MakeGlobal),
@@ -42,7 +46,7 @@ Requires root.`,
 
 // eachFile does something with each file that is named, until that fails.
 func eachFile(do func(path string) error) func(*cobra.Command, []string) error {
-	return func(_ *cobra.Command, files []string) error {
+	return func(cmd *cobra.Command, files []string) error {
 		for _, f := range files {
 			path, err := filepath.Abs(f)
 			if err == nil {
@@ -50,6 +54,9 @@ func eachFile(do func(path string) error) func(*cobra.Command, []string) error {
 			}
 			if err != nil {
 				return err
+			}
+			if path == cfs.TmpDir {
+				fmt.Fprintln(cmd.OutOrStdout(), "The change to /tmp applies to each node from its next boot.")
 			}
 		}
 		return nil

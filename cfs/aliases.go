@@ -51,6 +51,9 @@ func PlaceAll(dir string, n id.Node, own string, extra ...string) error {
 	return mounts.MountLocalPaths(dir, n, own, extra...)
 }
 
+// TmpDir is [mounts.TmpDir].
+const TmpDir = mounts.TmpDir
+
 // MakeLocal calls [mounts.MakeLocal].
 func MakeLocal(path string) error { return mounts.MakeLocal(path) }
 

@@ -137,7 +137,10 @@ func (ex *cfsExporter) enter(ctx context.Context) error {
 		}
 	}
 	if err := ex.users.Do(ctx, func() error {
-		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)
+		if err := mounts.InitRoot("/"); err != nil {
+			return err
+		}
+		return cmp.Or(mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles), mounts.MountSharedTmp("/"))
 	}); err != nil {
 		return fmt.Errorf("set up node-local files: %w", err)
 	}

@@ -214,6 +214,11 @@ func (im *importer) enter(ctx context.Context, p catalog.Location) (switched boo
 	if err := mounts.MountLocalPaths(mountDir, im.cluster.Self(), "/", p.LocalFiles...); err != nil {
 		return false, err
 	}
+	if p.CFS {
+		if err := mounts.MountSharedTmp(mountDir); err != nil {
+			return false, err
+		}
+	}
 	return true, mounts.SwitchRoot(mountDir)
 }
 

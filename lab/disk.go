@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/id"
 )
@@ -163,6 +164,11 @@ func (m *machine) writeFiles() error {
 		text += fmt.Sprintf("root = %q\n", config.RootCFS)
 		if err := writeNew(m.pathIn("/etc/fstab"), "", 0o644); err != nil { // nodes would mount what the host does
 			return err
+		}
+		if m.s.opts.LocalTmp { // the root looks as if it had been shared before
+			if err := os.MkdirAll(m.pathIn(api.NodesDir), 0o755); err != nil {
+				return fmt.Errorf("lab: %w", err)
+			}
 		}
 	case m.s.opts.CFS:
 		text += fmt.Sprintf("root = %q\n", config.RootTaken)

@@ -51,6 +51,8 @@ type Options struct {
 	Apart bool `json:"apart"`
 	// node 1 serves the one root by CFS: Root, or that of the host; the default of machines with a Root
 	CFS bool `json:"cfs"`
+	// with CFS and without VM, each node has its own /tmp, as in a cluster that an earlier release has created
+	LocalTmp bool `json:"local_tmp,omitempty"`
 	// machines have their Root by NFS instead
 	NFS bool `json:"nfs"`
 	// those of the distribution in Root run, each where the cluster places it

@@ -26,13 +26,22 @@ const (
 )
 
 // MakeLocal makes a file or directory node-local, like OpenSSI's mklocalfile. Each node starts with a copy, and path
-// becomes a symbolic link into OwnDir.
+// becomes a symbolic link into OwnDir. For TmpDir, MakeLocal and MakeGlobal only change what nodes mount at boot.
 func MakeLocal(path string) error { return makeLocal("/", path) }
 
 // MakeGlobal undoes MakeLocal. It shares this node's version and removes those of the other nodes.
-func MakeGlobal(path string) error { return makeGlobal("/", path) }
+func MakeGlobal(path string) error {
+	var st unix.Statfs_t
+	if path == TmpDir && unix.Statfs("/", &st) == nil && st.Type != unix.FUSE_SUPER_MAGIC {
+		return errors.New(`/tmp can be shared only with root = "cfs"`)
+	}
+	return makeGlobal("/", path)
+}
 
 func makeLocal(root, path string) error {
+	if path == TmpDir {
+		return unshareTmp(root)
+	}
 	at := filepath.Join(root, path)
 	if target, err := os.Readlink(at); err == nil && target == OwnDir+path {
 		return fmt.Errorf("%s is already node-local", path)
@@ -75,6 +84,9 @@ func makeLocal(root, path string) error {
 }
 
 func makeGlobal(root, path string) error {
+	if path == TmpDir {
+		return shareTmp(root)
+	}
 	at := filepath.Join(root, path)
 	if target, err := os.Readlink(at); err != nil || target != OwnDir+path {
 		return fmt.Errorf("%s is already shared by all nodes", path)

@@ -37,7 +37,7 @@ const NodesDir = api.NodesDir
 // exceptions that are created: "local" paths, which ssi needs, and directories with a trailing slash, which a package
 // may install later. A # starts a comment.
 const localPaths = `
-fresh /tmp                # other nodes clean it when they boot
+fresh /tmp                # MountSharedTmp may cover it
 kept  /var/tmp
 kept  /etc/machine-id
 dirs  /var/log            # several machines cannot append to one file over NFS

@@ -61,7 +61,7 @@ func (rc *rootCreator) copyRoot(ctx context.Context, device string, disk api.Sha
 		me := rc.cluster.Identity()
 		// A root with a claim was restored from such a disk, so its node-local files are already in place.
 		if os.Remove(filepath.Join(to, mounts.ClaimFile)) != nil {
-			err = mounts.RelocateLocalPaths(to, rc.cluster.Self(), rc.localFiles)
+			err = errors.Join(mounts.InitRoot(to), mounts.RelocateLocalPaths(to, rc.cluster.Self(), rc.localFiles))
 		}
 		return errors.Join(err, mounts.Claim(to, me.ID, me.Name))
 	}); err != nil {

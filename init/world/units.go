@@ -131,7 +131,7 @@ func prepareRun(exe, root string) error {
 		write(units+"/lvmlocks.service.d/ssi.conf", awaitDLM+stopSoon, 0o644),
 		write(units+"/lvmlockd.service.d/ssi.conf", "[Service]\n"+stopSoon, 0o644),
 		write(units+"/rescue.service", noShellUnit, 0o644),
-		writeGenerator(generators, exe, root), keepLinks())
+		writeGenerator(generators, exe, root), keepLinks(), protectSharedTmp())
 	if keeper.OnMachine() {
 		err = errors.Join(err,
 			write(generators+"/ssi-hardware", fmt.Sprintf(hardwareGenerator, "/lib/systemd/system"), 0o755),

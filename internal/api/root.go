@@ -13,6 +13,8 @@ const (
 	// RootMark is a file that is there once users of a machine without a disk live in that root. It says whether
 	// services run there.
 	RootMark = "/run/ssi/root"
+	// SharedTmpMark exists on a node whose users have the cluster's shared /tmp.
+	SharedTmpMark = "/run/ssi/shared-tmp"
 	// InitiatorFile exists on a machine that logs in to the iSCSI target of that root, and so has its own iscsid. It
 	// has the format of initiatorname.iscsi.
 	InitiatorFile = "/run/ssi/initiatorname.iscsi"

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/sys"
 	"ssi/ipc/relay"
 )
@@ -31,6 +32,9 @@ func openTops(inView func(func() error) error) tops {
 	t := tops{}
 	_ = inView(func() error { // before there is a view no path is shared
 		for _, top := range []string{"run", "tmp"} {
+			if top == "tmp" && unix.Access(api.SharedTmpMark, unix.F_OK) == nil { // its sockets need no proxies
+				continue
+			}
 			if f, err := os.OpenFile("/"+top, unix.O_PATH|unix.O_DIRECTORY, 0); err == nil {
 				t[top] = f
 			}

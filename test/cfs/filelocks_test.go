@@ -10,7 +10,7 @@ import (
 // TestFileLocks checks that locks on shared file systems are visible on all nodes and survive onnode.
 func TestFileLocks(t *testing.T) {
 	t.Parallel()
-	c := harness.StartCFS(t, 3)
+	c := harness.StartCFS(t, 3, harness.LocalTmp)
 	c.Subtest("inherited by onnode", inheritedLocks)
 	c.Subtest("onnode is killed", lockOutlivesCommand)
 	c.Subtest("a plain onnode is killed", lockOutlivesPlainCaller)

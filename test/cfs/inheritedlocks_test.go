@@ -18,7 +18,7 @@ os.execvp(sys.argv[3], sys.argv[3:])' "$@"; }
 // TestInheritedLocks checks that a command never outlasts a lock that it has inherited, even one without a copy.
 func TestInheritedLocks(t *testing.T) {
 	t.Parallel()
-	c := harness.StartCFS(t, 3)
+	c := harness.StartCFS(t, 3, harness.LocalTmp)
 	c.Subtest("local record lock", localRecordLock)
 	c.Subtest("a daemon dies too", localLockSurvivesDaemons)
 	c.Subtest("the node dies", commandEndsWithNode)

@@ -24,6 +24,9 @@ func StartCFS(t *testing.T, n int, change ...func(*lab.Options)) *Cluster {
 	return Start(t, n, append(options, change...)...)
 }
 
+// LocalTmp gives each node of a lab with CFS its own /tmp.
+func LocalTmp(o *lab.Options) { o.LocalTmp = true }
+
 // Reboot restarts node n of a three-node lab cleanly, and waits until it has the shared root again.
 func (c *Cluster) Reboot(n id.Node) {
 	c.T.Helper()

@@ -15,7 +15,7 @@ import (
 // TestIPCSocketPrograms: servers that know nothing of ssi have their sockets on CFS, and their clients on other nodes.
 func TestIPCSocketPrograms(t *testing.T) {
 	testkit.Long(t, "it starts real servers")
-	c := harness.StartCFS(t, 3)
+	c := harness.StartCFS(t, 3, harness.LocalTmp)
 	c.Install("unixsockets.py", "unixways.c")
 	c.Subtest("redis", func(c *harness.Cluster) {
 		c.NeedProgram("redis-server")
@@ -65,7 +65,7 @@ func TestIPCTimesSockets(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-ipc` runs it")
 	}
-	c := harness.StartCFS(t, 2)
+	c := harness.StartCFS(t, 2, harness.LocalTmp)
 	c.Install("unixtimes.c")
 	c.Script(1, "for at in /srv/s /tmp/s 10.85.0.1; do setsid /srv/unixtimes serve $at; done")
 	for _, row := range []struct{ what, command, plain, budget string }{

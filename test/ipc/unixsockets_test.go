@@ -24,7 +24,7 @@ func unixCases(c *harness.Cluster, dir, nodes string, cases ...string) {
 func TestUnixSockets(t *testing.T) {
 	testkit.Rotate(t)
 	t.Parallel()
-	c := harness.StartCFS(t, 3)
+	c := harness.StartCFS(t, 3, harness.LocalTmp)
 	c.Install("unixsockets.py")
 	c.Subtest("the kernel alone", func(c *harness.Cluster) { unixCases(c, "/tmp/plain", "1 1 1") })
 	c.Subtest("three nodes", func(c *harness.Cluster) {

@@ -25,7 +25,7 @@ func TestRexecdKilledAnywhere(t *testing.T) {
 	})
 	t.Run("scenarios", func(t *testing.T) {
 		t.Parallel()
-		runCrashPoints(t, harness.StartCFS(t, 3, harness.WithProfile("wan")), "scenarios", 0, 10)
+		runCrashPoints(t, harness.StartCFS(t, 3, harness.WithProfile("wan"), harness.LocalTmp), "scenarios", 0, 10)
 	})
 }
 

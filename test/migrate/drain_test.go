@@ -12,12 +12,13 @@ import (
 )
 
 // roundJobs starts jobs that work until /srv/w/go exists, and then write their results to /srv/w/*.out.
-const roundJobs = `cd /srv/w; export TMUX_TMPDIR=/srv/w HOME=/srv/w SHELL=/bin/sh
+const roundJobs = `cd /srv/w; export HOME=/srv/w SHELL=/bin/sh
 job() { name=$1; shift; setsid -f "$@" </dev/null >$name.out 2>&1; }
 printf 'all: a b\na b:\n\t@until test -e go; do sleep 0.1; done; touch $@.made\n' >Makefile
 tmux new -d 'bash --norc'
 tmux send 'sh -c "kill -STOP \$\$; echo continued >stopped.out"' Enter 'make -j2; echo $? >make.out; fg' Enter
 job xz sh -c 'i=0; until test -e go; do echo $((i=i+1)); sleep 0.1; done | xz | xz -d | awk "\$1 != NR { print } END { print \"in order\" }"'
+job sort sh -c '{ seq 200000; until test -e go; do sleep 0.1; done; } | sort -nr -S 100k | sed -n "1p;\$="'
 job pool /usr/bin/python3 -c 'import multiprocessing, os, time
 with multiprocessing.Pool(2) as pool:
     open("pool.ready", "w").close()
@@ -55,8 +56,8 @@ func TestRollingReboot(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	c.WaitMatch(2, "cd /srv/w; echo pool.ready*; pgrep -c -r T -u 65534", `^pool.ready\n1\n$`)
-	const list = `ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E 'tmux|bash|make|xz|awk|python3' | sort`
-	c.WaitMatch(2, list+" | tee /srv/before | awk '{ print $4 }' | sort | xargs", `^awk bash make (python3 ){5}tmux: xz xz\n$`)
+	const list = `ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E 'tmux|bash|make|xz|awk|python3|sort' | sort`
+	c.WaitMatch(2, list+" | tee /srv/before | awk '{ print $4 }' | sort | xargs", `^awk bash make (python3 ){5}sort tmux: xz xz\n$`)
 	before := c.Script(2, "cat /srv/before")
 
 	c.StartJob(3, "round", "ssi reboot --rolling")
@@ -66,8 +67,8 @@ func TestRollingReboot(t *testing.T) {
 	c.WaitMatch(1, "clreg get "+api.KeyRound, "All 3 nodes have rebooted")
 	c.ExpectEqual("the processes", c.Script(2, "localview "+list), before)
 	c.Script(3, "touch /srv/w/go")
-	c.WaitMatch(1, "cd /srv/w; cat loopback.out make.out pool.out stopped.out xz.out; echo *.made",
-		`^right 0\n0\nright\ncontinued\nin order\na.made b.made\n$`)
+	c.WaitMatch(1, "cd /srv/w; cat loopback.out make.out pool.out sort.out stopped.out xz.out; echo *.made",
+		`^right 0\n0\nright\n200000\n200000\ncontinued\nin order\na.made b.made\n$`)
 }
 
 // TestJobsOutliveTheirHome: adopted processes can be found and signalled from their home node after it has rebooted,
