@@ -84,12 +84,14 @@ type pass struct {
 	failures map[id.PID]error   // likewise
 	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
 	network  id.Node            // has the jobs with sockets, which may expect each other at 127.0.0.1
+
+	sharedTmp map[id.Node]bool // api.Survey.SharedTmp of the nodes that have been surveyed
 }
 
 // Drain migrates the jobs of a node. The node must already refuse new work, unless this is a dry run.
 func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 	p := &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
-		gathered: map[id.PID]id.Node{}}
+		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}}
 	for range maxPasses {
 		survey, err := p.survey(ctx, node)
 		if err != nil {
@@ -119,9 +121,29 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 	return result, err
 }
 
-func (d *Drainer) survey(ctx context.Context, node id.Node) (s api.Survey, err error) {
-	err = d.Call(ctx, api.MethodSurvey, api.SurveyParams{Node: node, Caller: d.Caller}, &s)
+func (p *pass) survey(ctx context.Context, node id.Node) (s api.Survey, err error) {
+	if err = p.Call(ctx, api.MethodSurvey, api.SurveyParams{Node: node, Caller: p.Caller}, &s); err == nil {
+		p.sharedTmp[node] = s.SharedTmp
+	}
 	return s, err
+}
+
+// checkTempFiles returns an error if a job of the pass's node might not find its temporary files on a target.
+func (p *pass) checkTempFiles(ctx context.Context, job api.Job, to id.Node) error {
+	if job.TempFile != "" {
+		return fmt.Errorf("it may need the node-local file %q; wait for the job, or remove the file", job.TempFile)
+	} else if !p.sharedTmp[p.node] {
+		return nil
+	}
+	if _, known := p.sharedTmp[to]; !known {
+		if _, err := p.survey(ctx, to); err != nil && !errno.Is(err, errno.NotFound) { // an earlier release
+			return err
+		}
+	}
+	if !p.sharedTmp[to] {
+		return fmt.Errorf("node %d does not have the shared /tmp; reboot that node first", to)
+	}
+	return nil
 }
 
 // settle returns the result once it is empty, or after settleTime.
@@ -252,12 +274,17 @@ func (p *pass) targets(ctx context.Context, first id.Node) (nodes []id.Node, err
 	return nodes, nil
 }
 
-func (d *Drainer) migrate(ctx context.Context, job api.Job, from, to id.Node, pids []id.PID, adopt bool) error {
+func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids []id.PID, adopt bool) error {
+	if from == p.node && !p.Force {
+		if err := p.checkTempFiles(ctx, job, to); err != nil {
+			return err
+		}
+	}
 	var done api.Migrated
-	err := d.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: api.MigrateProcess{
-		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: d.DryRun}}, &done)
+	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: api.MigrateProcess{
+		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun}}, &done)
 	if err == nil && len(done.With) > 0 {
-		d.Moved(Move{job, done.With})
+		p.Moved(Move{job, done.With})
 	}
 	if e, ours := errors.AsType[*errno.Error](err); ours { // the caller names the job and its node
 		_, reason, _ := strings.Cut(e.Text, "cannot migrate the processes: ")
@@ -277,9 +304,9 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 		if host.Node == node || !host.Works() || host.Role == api.RoleWitness {
 			continue
 		}
-		p := &pass{Drainer: d, node: host.Node, failures: map[id.PID]error{}}
+		p := &pass{Drainer: d, node: host.Node, failures: map[id.PID]error{}, sharedTmp: map[id.Node]bool{}}
 		for range maxAttempts {
-			survey, err := d.survey(ctx, host.Node)
+			survey, err := p.survey(ctx, host.Node)
 			if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
 				return elsewhere, err
 			}

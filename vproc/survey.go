@@ -61,12 +61,31 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 		return survey, err
 	}
 	survey.Jobs = jobs.Divide(all, int32(p.Caller))
+	if err := s.surveyTempFiles(&survey, all); err != nil {
+		return survey, fmt.Errorf("list the temporary files: %w", err)
+	}
 	if survey.Objects, err = ipcObjects(ctx); err != nil {
 		return survey, fmt.Errorf("list the IPC objects: %w", err)
 	}
 	served, err := s.rexec.Served(ctx)
 	survey.Objects = append(survey.Objects, served...)
 	return survey, err
+}
+
+// surveyTempFiles adds which jobs may need node-local temporary files.
+func (s *Space) surveyTempFiles(survey *api.Survey, all []jobs.Process) error {
+	local := []string{"/var/tmp"}
+	if survey.SharedTmp = unix.Access(api.SharedTmpMark, unix.F_OK) == nil; !survey.SharedTmp {
+		local = append(local, "/tmp")
+	}
+	if len(survey.Jobs) == 0 { // an empty node can be drained while the root is unavailable
+		return nil
+	}
+	return procfs.InView(s.keep, func() error {
+		files, err := jobs.ReadTempFiles(local...)
+		jobs.MarkTempFiles(survey.Jobs, all, files)
+		return err
+	})
 }
 
 // userProcesses returns the processes of the process space and their descendants, and the surrogates.

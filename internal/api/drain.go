@@ -18,6 +18,8 @@ type SurveyParams struct {
 type Survey struct {
 	Jobs    []Job    `json:"jobs,omitempty"`
 	Objects []string `json:"objects,omitempty"` // IPC objects, and what the node serves to migrated processes
+
+	SharedTmp bool `json:"shared_tmp,omitempty"` // the node has the cluster's /tmp
 }
 
 // Job is a set of processes on one node that are related, or that share pipes, sockets or memory.
@@ -30,6 +32,8 @@ type Job struct {
 	PIDs    []id.PID           `json:"pids,omitempty"`    // the members that run on the node
 	Away    map[id.PID]id.Node `json:"away,omitempty"`    // those that have only a surrogate there
 	Network bool               `json:"network,omitempty"` // it has TCP or UDP sockets
+
+	TempFile string `json:"temp_file,omitempty"` // a node-local temporary file that it may need
 }
 
 // JobKind says how a job is tied to its node.

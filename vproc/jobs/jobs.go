@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
@@ -20,6 +21,8 @@ type Process struct {
 	PID  int32
 	Name string
 	UID  uint32
+
+	Started time.Time // on this node, or slightly earlier
 
 	Away       id.Node // where it runs, if this is its surrogate
 	Guest      bool    // it has a surrogate on another node

@@ -3,7 +3,10 @@ package jobs
 import (
 	"fmt"
 	"testing"
+	"time"
 
+	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
@@ -49,4 +52,13 @@ func TestDivide(t *testing.T) {
 		}
 		testkit.Equal(t, c.name, got, c.want)
 	}
+}
+
+func TestMarkTempFiles(t *testing.T) {
+	start := time.Unix(1000, 0)
+	all := []Process{{PID: 10, UID: 1, Started: start}, {PID: 11, UID: 2, Started: start},
+		{PID: 20, UID: 2, Started: start.Add(time.Minute)}, {PID: 30, UID: 3, Started: start}}
+	jobs := []api.Job{{PIDs: []id.PID{10, 11}}, {PIDs: []id.PID{20}}, {PIDs: []id.PID{30}}}
+	MarkTempFiles(jobs, all, []TempFile{{"/tmp/new", 2, start.Add(time.Second)}, {"/tmp/old", 2, start.Add(-time.Second)}})
+	testkit.Equal(t, "the files", []string{jobs[0].TempFile, jobs[1].TempFile, jobs[2].TempFile}, []string{"/tmp/new", "", ""})
 }

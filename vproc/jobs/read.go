@@ -1,14 +1,17 @@
 package jobs
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
@@ -24,6 +27,7 @@ func Read(pid int32) (p Process, ok bool) {
 	}
 	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &p.UID) // the kernel has written it
+	p.Started = startTime(pid)
 	var pts unix.Stat_t
 	_ = unix.Stat(fmt.Sprintf("/proc/%d/root/dev/pts", pid), &pts) // then it has no pseudoterminals
 	p.Devpts = pts.Dev
@@ -33,6 +37,18 @@ func Read(pid int32) (p Process, ok bool) {
 	}
 	p.readMappings()
 	return p, true
+}
+
+// startTime returns a time that is not after the change time of any file that a process has written.
+func startTime(pid int32) time.Time {
+	const startField = 22 - 3          // of proc_pid_stat(5), counted from the state
+	const tick = 10 * time.Millisecond // its unit, and the most by which the times of files are behind
+	stat, _ := proc.File(int(pid), "stat")
+	var ticks int64
+	if f := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(f) > startField { // otherwise it has exited
+		ticks, _ = strconv.ParseInt(string(f[startField]), 10, 64) // the kernel has written it
+	}
+	return time.Now().Add(time.Duration(ticks-1)*tick - sys.Boottime())
 }
 
 func (p *Process) readDescriptor(fd int) {
