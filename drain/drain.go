@@ -85,15 +85,38 @@ type pass struct {
 	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
 	network  id.Node            // has the jobs with sockets, which may expect each other at 127.0.0.1
 
+	separate  bool             // see api.SurveyParams
 	sharedTmp map[id.Node]bool // api.Survey.SharedTmp of the nodes that have been surveyed
 }
 
 // Drain migrates the jobs of a node. The node must already refuse new work, unless this is a dry run.
 func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
-	p := &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
+	result, err := d.newPass(node).run(ctx)
+	if err != nil || !d.Force || d.DryRun || len(result.Jobs) == 0 {
+		return result, err
+	}
+	p := d.newPass(node)
+	p.separate = true // one job that cannot move must not hold back the others
+	if result, err = p.run(ctx); err != nil {
+		return nil, err
+	}
+	for _, r := range result.Jobs {
+		if r.Job.Kind != api.JobLogin && len(r.Job.PIDs) > 0 {
+			_ = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) // the result has the first reason
+		}
+	}
+	return result, nil
+}
+
+func (d *Drainer) newPass(node id.Node) *pass {
+	return &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
 		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}}
+}
+
+// run migrates jobs until none is left that can move.
+func (p *pass) run(ctx context.Context) (*Result, error) {
 	for range maxPasses {
-		survey, err := p.survey(ctx, node)
+		survey, err := p.survey(ctx, p.node)
 		if err != nil {
 			return nil, err
 		}
@@ -101,7 +124,7 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 		for _, job := range survey.Jobs {
 			tried = p.try(ctx, job) || tried
 		}
-		if d.DryRun {
+		if p.DryRun {
 			survey.Jobs = slices.DeleteFunc(survey.Jobs, func(j api.Job) bool {
 				return p.failures[j.PID] == nil && j.Kind != api.JobIdleLogin
 			})
@@ -110,19 +133,12 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 			break
 		}
 	}
-	result, err := p.settle(ctx)
-	if err == nil && d.Force {
-		for _, r := range result.Jobs {
-			if r.Job.Kind != api.JobLogin && len(r.Job.PIDs) > 0 {
-				_ = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) // the result has the first reason
-			}
-		}
-	}
-	return result, err
+	return p.settle(ctx)
 }
 
 func (p *pass) survey(ctx context.Context, node id.Node) (s api.Survey, err error) {
-	if err = p.Call(ctx, api.MethodSurvey, api.SurveyParams{Node: node, Caller: p.Caller}, &s); err == nil {
+	params := api.SurveyParams{Node: node, Caller: p.Caller, Separate: p.separate}
+	if err = p.Call(ctx, api.MethodSurvey, params, &s); err == nil {
 		p.sharedTmp[node] = s.SharedTmp
 	}
 	return s, err
@@ -304,7 +320,7 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 		if host.Node == node || !host.Works() || host.Role == api.RoleWitness {
 			continue
 		}
-		p := &pass{Drainer: d, node: host.Node, failures: map[id.PID]error{}, sharedTmp: map[id.Node]bool{}}
+		p := d.newPass(host.Node)
 		for range maxAttempts {
 			survey, err := p.survey(ctx, host.Node)
 			if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs

@@ -60,7 +60,7 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if err != nil {
 		return survey, err
 	}
-	survey.Jobs = jobs.Divide(all, int32(p.Caller))
+	survey.Jobs = jobs.Divide(all, p)
 	if err := s.surveyTempFiles(&survey, all); err != nil {
 		return survey, fmt.Errorf("list the temporary files: %w", err)
 	}

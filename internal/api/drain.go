@@ -12,7 +12,12 @@ const (
 type SurveyParams struct {
 	Node   id.Node `json:"node"`
 	Caller id.PID  `json:"caller,omitempty"` // is omitted, with its ancestors and the readers of its output
+
+	Separate bool `json:"separate,omitempty"` // do not join jobs that may use each other at 127.0.0.1
 }
+
+// MaxJobSize is the maximum number of processes in one migration.
+const MaxJobSize = 128
 
 // Survey lists what would end with a node, other than its services.
 type Survey struct {
@@ -31,7 +36,7 @@ type Job struct {
 
 	PIDs    []id.PID           `json:"pids,omitempty"`    // the members that run on the node
 	Away    map[id.PID]id.Node `json:"away,omitempty"`    // those that have only a surrogate there
-	Network bool               `json:"network,omitempty"` // it has TCP or UDP sockets
+	Network bool               `json:"network,omitempty"` // it has TCP or UDP sockets, or its user has a server
 
 	TempFile string `json:"temp_file,omitempty"` // a node-local temporary file that it may need
 }

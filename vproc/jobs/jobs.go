@@ -35,10 +35,11 @@ type Process struct {
 	Input     string   // the name in Shares of its standard input, if that is a pipe
 	Outputs   []string // the same for its standard output and error
 	Network   bool     // it has a TCP or UDP socket
+	Listens   bool     // one of them waits for clients at a loopback address, or at all addresses
 }
 
-// Divide returns the jobs in order of PID. It omits the process caller, its ancestors and the readers of its output.
-func Divide(all []Process, caller int32) []api.Job {
+// Divide returns the jobs in order of PID. It omits the caller, its ancestors and the readers of its output.
+func Divide(all []Process, params api.SurveyParams) []api.Job {
 	byPID := map[int32]*Process{}
 	for i := range all {
 		byPID[all[i].PID] = &all[i]
@@ -49,7 +50,7 @@ func Divide(all []Process, caller int32) []api.Job {
 			owned[terminal{p.Devpts, device}] = true
 		}
 	}
-	omitCaller(byPID, caller)
+	omitCaller(byPID, int32(params.Caller))
 	logins, sets := map[int32][]*Process{}, unionFind{}
 	for pid, p := range byPID {
 		if p.usesLogin(owned) {
@@ -70,9 +71,19 @@ func Divide(all []Process, caller int32) []api.Job {
 	for _, p := range byPID {
 		members[sets.find(p.PID)] = append(members[sets.find(p.PID)], p)
 	}
+	groups := slices.Collect(maps.Values(members))
+	if !params.Separate {
+		groups = joinLoopback(groups)
+	}
+	servers := map[uint32]bool{} // by UID
+	for _, p := range byPID {
+		servers[p.UID] = servers[p.UID] || p.Listens
+	}
 	var jobs []api.Job
-	for _, m := range members {
-		jobs = append(jobs, describe(m, kindOf(m)))
+	for _, m := range groups {
+		job := describe(m, kindOf(m))
+		job.Network = job.Network || servers[job.UID]
+		jobs = append(jobs, job)
 	}
 	for _, m := range logins {
 		kind := api.JobLogin
@@ -83,6 +94,28 @@ func Divide(all []Process, caller int32) []api.Job {
 	}
 	slices.SortFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.PID, b.PID) })
 	return jobs
+}
+
+// joinLoopback joins the free jobs of a home node that have network sockets, if one of them listens. They may connect
+// to each other at any time, so none may run on a node without the others.
+func joinLoopback(groups [][]*Process) (joined [][]*Process) {
+	byHome := map[id.Node][][]*Process{}
+	for _, m := range groups {
+		if kindOf(m) != api.JobFree || !slices.ContainsFunc(m, func(p *Process) bool { return p.Network }) {
+			joined = append(joined, m)
+			continue
+		}
+		home := describe(m, api.JobFree).PID.Home()
+		byHome[home] = append(byHome[home], m)
+	}
+	for _, parts := range byHome {
+		m := slices.Concat(parts...)
+		if len(m) <= api.MaxJobSize && slices.ContainsFunc(m, func(p *Process) bool { return p.Listens }) {
+			parts = [][]*Process{m}
+		}
+		joined = append(joined, parts...)
+	}
+	return joined
 }
 
 type terminal struct {

@@ -22,6 +22,7 @@ func TestDivide(t *testing.T) {
 	}
 	onTerminal := func(p *Process) { p.Terminal, p.Terminals = tty, []int32{tty} }
 	piped := func(p *Process) { p.Shares = []string{"pipe"} }
+	client := func(p *Process) { p.Network = true }
 	guest := func(p *Process) { p.Guest = true }
 	for _, c := range []struct {
 		name string
@@ -41,13 +42,20 @@ func TestDivide(t *testing.T) {
 		{"other nodes", []Process{process(10, 1, 10, "a", guest), process(20, 1, 20, "b", guest),
 			process(21, 20, 20, "c", nil), process(30, 1, 30, "d", func(p *Process) { p.Away = 2 })},
 			[]string{"guests [10] map[]", "mixed [20 21] map[]", "free [] map[30:2]"}},
+		{"clients without a server", []Process{process(10, 1, 10, "a", client), process(20, 1, 20, "b", client)},
+			[]string{"free [10] map[]", "free [20] map[]"}},
+		{"a loopback server", []Process{process(10, 1, 10, "a", client), process(20, 1, 20, "b", nil),
+			process(30, 1, 30, "c", func(p *Process) { p.Network, p.Listens = true, true }),
+			process(40, 1, 40, "d", func(p *Process) { p.Network, p.Guest = true, true }),
+			process(2<<15, 1, 50, "of another home", client)},
+			[]string{"free [10 30] map[]", "free [20] map[]", "guests [40] map[]", "free [65536] map[]"}},
 		{"the caller", []Process{process(10, 1, 10, "sh", nil),
 			process(99, 10, 10, "ssi", func(p *Process) { p.Outputs = []string{"out"} }),
 			process(12, 10, 10, "tee", func(p *Process) { p.Input = "out" }), process(13, 10, 10, "job", nil)},
 			[]string{"free [13] map[]"}},
 	} {
 		var got []string
-		for _, job := range Divide(c.all, 99) {
+		for _, job := range Divide(c.all, api.SurveyParams{Caller: 99}) {
 			got = append(got, fmt.Sprint(job.Kind, " ", job.PIDs, job.Away))
 		}
 		testkit.Equal(t, c.name, got, c.want)

@@ -115,6 +115,8 @@ func (p *Process) readSocket(fd int) {
 		if p.Network = true; unconnected == nil {
 			a, b := endpoint(name), endpoint(peer)
 			p.Shares = append(p.Shares, min(a, b)+" "+max(a, b))
+		} else if a := socket.AddrOf(name); a.Port() != 0 {
+			p.Listens = p.Listens || a.Addr().Unmap().IsLoopback() || a.Addr().Unmap().IsUnspecified()
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/vproc/inject"
@@ -19,7 +20,7 @@ import (
 type group []*source
 
 // maxGroupSize is the maximum number of processes in one migration.
-const maxGroupSize = 128
+const maxGroupSize = api.MaxJobSize
 
 func (g group) has(pid int32) bool {
 	return slices.ContainsFunc(g, func(m *source) bool { return int32(m.PID) == pid })
