@@ -28,6 +28,8 @@ APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -
 APT += postgresql redis-server
 # Other file systems below CFS, 32-bit programs, firewalls and host keys.
 APT += xfsprogs btrfs-progs gcc-multilib nftables openssh-client
+# Ordinary programs that must outlive a reboot.
+APT += default-jre-headless nginx-light vim
 # The mount helper of libfuse, which must not handle CFS.
 APT += fuse3
 

@@ -71,18 +71,25 @@ func (m *Machines) DirectNode(n int, change ...func(*vm.Spec)) *vmtest.Machine {
 	token := m.LastLine(m.First, fmt.Sprintf("echo $(ssi cluster token --node %d 2>/dev/null)", n))
 	state := filepath.Join(m.T.TempDir(), "state")
 	testkit.Must(m.T, exec.Command("mkfs.ext4", "-qL", "state", state, "512M").Run())
+	return m.NetbootNode(n, append(change, func(s *vm.Spec) {
+		s.Boot, s.Kernel, s.Disks = vm.BootKernel, m.Kernel.ELF, append(s.Disks, vm.Disk{Path: state})
+		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell " + s.Append
+		s.Initrd = m.DirectInitramfs(n, initramfs.File{Path: "/etc/ssi/join", Data: []byte(token), Mode: 0o600})
+	})...)
+}
+
+// DirectInitramfs builds the initramfs of node n of a site with Direct set, for m.Kernel, and returns its path.
+func (m *Machines) DirectInitramfs(n int, more ...initramfs.File) string {
+	m.T.Helper()
+	if n == 1 {
+		return m.plainInitramfs(more...)
+	}
 	settings := fmt.Appendf(nil, directConfig, n, m.services)
 	if m.Interfaces != nil {
 		settings = append(settings, m.Interfaces(n)...)
 	}
-	return m.NetbootNode(n, append(change, func(s *vm.Spec) {
-		s.Boot, s.Kernel, s.Disks = vm.BootKernel, m.Kernel.ELF, append(s.Disks, vm.Disk{Path: state})
-		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell " + s.Append
-		s.Initrd = m.plainInitramfs(
-			initramfs.File{Path: config.Path, Data: settings},
-			initramfs.File{Path: "/etc/ssi/join", Data: []byte(token), Mode: 0o600},
-			initramfs.File{Path: "/etc/fstab", Data: []byte("LABEL=state /var/lib/ssi ext4 defaults 0 0\n")})
-	})...)
+	return m.plainInitramfs(append(more, initramfs.File{Path: config.Path, Data: settings},
+		initramfs.File{Path: "/etc/fstab", Data: []byte("LABEL=state /var/lib/ssi ext4 defaults 0 0\n")})...)
 }
 
 // LogIn logs in as root on a machine with a Debian disk.

@@ -36,6 +36,18 @@ while not os.path.exists("go"):
     c.send(b"x"); assert c.recv(1) == b"x"; time.sleep(0.1)
 socket.create_connection(listener.getsockname()); c.close(); print(os.read(fifo, 9).decode(), os.wait()[1])'`
 
+// roundProcesses lists the lasting processes of roundJobs, and roundNames are their names.
+const (
+	roundProcesses = `ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E 'tmux|bash|make|xz|awk|python3|sort' | sort`
+	roundNames     = "awk bash make python3 python3 python3 python3 python3 sort tmux: xz xz"
+)
+
+// roundOutput prints roundResults when roundJobs have finished.
+const (
+	roundOutput  = "cd /srv/w; echo $(cat loopback.out make.out pool.out sort.out stopped.out xz.out) *.made"
+	roundResults = "right 0 0 right 200000 200000 continued in order a.made b.made"
+)
+
 // waitRebooted waits until a node has joined the cluster for the second time.
 func waitRebooted(c *harness.Cluster, n int) {
 	c.T.Helper()
@@ -56,8 +68,7 @@ func TestRollingReboot(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	c.WaitMatch(2, "cd /srv/w; echo pool.ready*; pgrep -c -r T -u 65534", `^pool.ready\n1\n$`)
-	const list = `ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E 'tmux|bash|make|xz|awk|python3|sort' | sort`
-	c.WaitMatch(2, list+" | tee /srv/before | awk '{ print $4 }' | sort | xargs", `^awk bash make (python3 ){5}sort tmux: xz xz\n$`)
+	c.WaitMatch(2, roundProcesses+" | tee /srv/before | awk '{ print $4 }' | sort | xargs", "^"+roundNames+"\n$")
 	before := c.Script(2, "cat /srv/before")
 
 	c.StartJob(3, "round", "ssi reboot --rolling")
@@ -65,10 +76,9 @@ func TestRollingReboot(t *testing.T) {
 		waitRebooted(c, n+1)
 	}
 	c.WaitMatch(1, "clreg get "+api.KeyRound, "All 3 nodes have rebooted")
-	c.ExpectEqual("the processes", c.Script(2, "localview "+list), before)
+	c.ExpectEqual("the processes", c.Script(2, "localview "+roundProcesses), before)
 	c.Script(3, "touch /srv/w/go")
-	c.WaitMatch(1, "cd /srv/w; cat loopback.out make.out pool.out sort.out stopped.out xz.out; echo *.made",
-		`^right 0\n0\nright\n200000\n200000\ncontinued\nin order\na.made b.made\n$`)
+	c.WaitMatch(1, roundOutput, "^"+roundResults+"\n$")
 }
 
 // TestJobsOutliveTheirHome: adopted processes can be found and signalled from their home node after it has rebooted,

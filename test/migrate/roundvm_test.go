@@ -1,0 +1,100 @@
+package migrate_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"ssi/internal/config"
+	"ssi/internal/testkit"
+	"ssi/internal/vm"
+	"ssi/internal/vmtest"
+	"ssi/test/harness"
+)
+
+// clockJobs starts a Go server, and a client that checks the clocks of the vDSO between its requests.
+const clockJobs = `
+job server ../goserver
+job clocks /usr/bin/python3 -c 'import http.client, os, time
+while os.system("ss -Hltn sport = :8080 | grep -q ."): time.sleep(1)
+c, answers, last = http.client.HTTPConnection("127.0.0.1", 8080), set(), 0
+while not os.path.exists("go"):
+    c.request("GET", "/"); answers.add(c.getresponse().read()); open("clocks.ready", "w").close()
+    now = time.monotonic(); assert now > last and time.time() > 1e9; last = now; time.sleep(1)
+print(len(answers), "connection")'`
+
+// roundTime limits the reboot of three emulated machines.
+const roundTime = 20 * time.Minute
+
+// addKernel puts a kernel, its modules and the initramfs of each node into a root.
+func addKernel(t *testing.T, root string, k vmtest.Kernel) error {
+	m := &harness.Machines{T: t, Kernel: k, Binary: vmtest.Binary(t)}
+	out, err := exec.Command("sh", "-ec", `cd "$0"; cp "$1" srv/kernel; cp -a "$2" lib/modules; chroot . depmod "$3"
+cp "$4" srv/initrd1; cp "$5" srv/initrd2; cp "$6" srv/initrd3`, root, k.Image, k.Modules, k.Version,
+		m.DirectInitramfs(1), m.DirectInitramfs(2), m.DirectInitramfs(3)).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("add a kernel: %w: %s", err, out)
+	}
+	return nil
+}
+
+// rollMachines reboots all machines from the console of the first, and checks their kernels.
+func rollMachines(m *harness.Machines, kernel string) {
+	m.T.Helper()
+	m.First.Type("ssi reboot --rolling")
+	ctx, cancel := context.WithTimeout(m.T.Context(), roundTime)
+	defer cancel()
+	_, err := m.First.Expect(ctx, ` login: $`)
+	testkit.Must(m.T, err)
+	m.First.Type("root")
+	m.First.Say(`# $`)
+	var round string
+	for !strings.Contains(round, "have rebooted") {
+		if round, _ = m.First.Run(harness.SlowPoll + "ssi clreg get /sys/reboot"); ctx.Err() != nil ||
+			strings.Contains(round, `"stopped"`) {
+			m.T.Fatalf("the round has not finished: %s", round)
+		}
+	}
+	m.T.Log(strings.ReplaceAll(round, `","`, "\n"))
+	m.ExpectLine(m.First, "echo $(for n in 1 2 3; do ssi onnode $n uname -r; done | sort -u)", kernel)
+}
+
+// TestMachinesRollingReboot: jobs keep their PIDs and results while three machines change to a newer kernel by kexec,
+// and then back through their firmware.
+func TestMachinesRollingReboot(t *testing.T) {
+	vmtest.Long(t)
+	t.Parallel()
+	older, newer, binary := vmtest.OlderKernel(t), vmtest.CloudKernel(t), t.TempDir()+"/goserver"
+	harness.HostScript(t, "testdata/goserver", "CGO_ENABLED=0 go build -ldflags '-s -w' -o "+binary+" main.go")
+	server, err := os.ReadFile(binary)
+	testkit.Must(t, err)
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Direct: true, Unencrypted: true, Count: 3, Voters: 3,
+		Kernel: vmtest.OlderKernel, ExtraPackages: "kexec-tools,make,python3,tmux,xz-utils",
+		Files: map[string]string{"srv/goserver": string(server), "srv/processes": roundProcesses,
+			"srv/jobs": strings.ReplaceAll(roundJobs, "sleep 0.1", "sleep 2") + clockJobs},
+		Prepare: func(root string) error { return addKernel(t, root, newer) }})
+	reboots := func(s *vm.Spec) { s.Reboot, s.Memory = true, 1024 }
+	m.First = m.StartInstalled("first", 1, disk, reboots)
+	m.InitClusterInCFS()
+	for _, n := range []int{2, 3} {
+		m.DirectNode(n, reboots).Start()
+		m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d %s", n, harness.RootTypeCommand), "fuse.cfs")
+	}
+	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
+	m.Must(m.First, "mkdir -m 777 /srv/w; ssi onnode 2 setpriv --reuid=65534 --regid=65534 --clear-groups sh -e /srv/jobs")
+	m.WaitOutput(m.First, harness.SlowPoll+"echo $(ssi onnode 2 ssi localview pgrep -c -r T -u 65534) /srv/w/*.ready",
+		"1 /srv/w/clocks.ready /srv/w/pool.ready")
+	m.Must(m.First, "ssi onnode 2 ssi localview sh /srv/processes >/srv/before")
+
+	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
+	for _, kernel := range []string{newer.Version, older.Version} {
+		rollMachines(m, kernel)
+		m.Must(m.First, "ssi onnode 2 ssi localview sh /srv/processes | diff /srv/before -")
+	}
+	m.Must(m.First, "ssi onnode 3 touch /srv/w/go")
+	m.WaitOutput(m.First, harness.SlowPoll+roundOutput+" $(cat clocks.out server.out)", roundResults+" 1 connection")
+}
