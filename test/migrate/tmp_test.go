@@ -27,6 +27,7 @@ cat /tmp/kept >result' </dev/null >/dev/null 2>&1; cat /run/ready; rm /run/ready
 	c.Script(2, job)
 	c.ExpectStatus(nil, "ssi drain -n 2 2>&1", 1, "does not have the shared /tmp", "^$")
 	c.Reboot(3)
+	c.Expect(nil, "onnode 2 flock /tmp/lock onnode 3 lslocks -no PATH", "(?m)^/tmp/lock *$")
 	c.Expect(nil, "ssi drain 2; test ! -e /tmp/kept", "from node 2 to node 3")
 	finish()
 }

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 )
@@ -46,7 +47,10 @@ func (t *tree) sharedDescriptors(ctx context.Context, r *fuse.Request, i ident, 
 }
 
 func mayBeShared(link string) bool {
-	for _, own := range []string{"/dev/", "/proc/", "/run/", "/sys/", "/tmp/"} {
+	if strings.HasPrefix(link, "/tmp/") && unix.Access(api.SharedTmpMark, unix.F_OK) != nil {
+		return false
+	}
+	for _, own := range []string{"/dev/", "/proc/", "/run/", "/sys/"} {
 		if strings.HasPrefix(link, own) && !strings.HasPrefix(link, "/dev/shm/") {
 			return false
 		}
