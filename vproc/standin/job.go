@@ -101,7 +101,7 @@ func (b *jobBuilder) do(s step) (err error) {
 			err = b.setTerminal(by, t.FD)
 		}
 	case joinGroup:
-		err = b.join(by, wish{group: s.pid})
+		err = b.join(by, wish{group: b.tasks[s.pid].pid})
 	case exit:
 		b.end(by)
 		b.awaitEnd(by.pid) // its parent must reap it while that is a placeholder
@@ -111,6 +111,8 @@ func (b *jobBuilder) do(s step) (err error) {
 
 func (b *jobBuilder) fork(by *standin, s step) (*standin, error) {
 	switch {
+	case s.pid < 0 && s.do == forkSibling:
+		return b.forkHelper(by, unix.CLONE_PARENT, 0)
 	case s.pid < 0:
 		return b.forkHelper(by, 0, unix.SIGCHLD)
 	case b.living(s.pid) != nil:

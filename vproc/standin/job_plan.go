@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// Member is a process of a job. Its Parent is 1 unless that is a member too.
+// Member is a process of a job. Its Parent is 1 unless that is a member too. A negative Group or Session, which must
+// be below -32767, stands for a new one with any ID.
 type Member struct {
 	PID, Parent, Group, Session int32
 	Terminal                    *Terminal // only for the leader of a session
