@@ -82,7 +82,7 @@ func (s *Snapshot) takeControls() {
 	c := cgroupsHere()
 	dir := c.of(s.p.PID)
 	limits := c.limits(dir)
-	if s.keeper == nil || len(limits) == 0 { // a restarted process is where it is started
+	if s.keeper == nil && !s.InJob() || len(limits) == 0 { // a single process is restarted in its parent's cgroup
 		return
 	}
 	if limits[cgroupName] = filepath.Base(dir); filepath.Dir(dir) != string(c) ||

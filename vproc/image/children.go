@@ -22,7 +22,7 @@ func (s *Snapshot) takeChildren() error {
 		}
 		for word := range strings.FieldsSeq(children) {
 			pid, _ := strconv.Atoi(word) // the kernel has written it
-			if s.keeper == nil {
+			if s.keeper == nil && !s.InJob() {
 				return fmt.Errorf("it has children, such as %d", pid)
 			}
 			status, _ := proc.File(pid, "status")

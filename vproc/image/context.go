@@ -14,9 +14,12 @@ import (
 // (package ctxnode) needs another mount namespace.
 func (r *Restorer) findRoot(pid int) (err error) {
 	if r.mounts = -1; r.move != nil {
-		if r.mounts, r.root, err = r.move.Mounts(pid, id.Node(r.Context)); err != nil {
-			return fmt.Errorf("switch to the /dev of node %d: %w", r.Context, err)
-		}
+		r.mounts, r.root, err = r.move.Mounts(pid, id.Node(r.Context))
+	} else if r.job != nil {
+		r.mounts, r.root, err = r.job.Mounts(pid, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("switch to the /dev of node %d: %w", r.Context, err)
 	}
 	if r.mounts >= 0 {
 		r.opened = append(r.opened, r.mounts, r.root)

@@ -17,6 +17,8 @@
 //	precopy.go      memory sent before the process is frozen
 //	postcopy.go     memory that may arrive after the process continues
 //	set.go          resources shared by several processes
+//	savedjob.go     checkpoints of several processes
+//	owner.go        the rights that a user needs to restart those; also access.go
 //	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
 //	vdsocopy.go     the vDSO of another kernel
 //	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files
@@ -35,8 +37,8 @@
 // Only x86-64 is supported. A process may have maxChildren children, a description of maxHead bytes, and timer IDs up
 // to maxTimer. Restoring requires a CPU with all features of the previous one.
 //
-// The package must never restore an image written by a non-root user, because the image determines the process's
-// credentials. It must never act as root on information that only the process supplied, give the process a file
-// identified only by its path, omit a resource that it cannot describe, or put state from before the freeze into a
-// snapshot without proof that it is unchanged.
+// The package must never restore an image that a non-root user could have changed, because the image determines the
+// process's credentials. It must never act as root on information that only the process supplied, give the process a
+// file identified only by its path, omit a resource that it cannot describe, or put state from before the freeze into
+// a snapshot without proof that it is unchanged.
 package image

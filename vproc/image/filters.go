@@ -69,7 +69,7 @@ func (s *Snapshot) takeFilters() (err error) {
 		return nil
 	}
 	for _, t := range s.Threads {
-		if t.Filters, err = filtersOf(int(t.Tid), s.keeper != nil); err != nil {
+		if t.Filters, err = filtersOf(int(t.Tid), s.keeper != nil || s.InJob()); err != nil {
 			return err
 		}
 		if slices.ContainsFunc(t.Filters, notifies) {

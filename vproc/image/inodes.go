@@ -210,9 +210,11 @@ func (r *Restorer) tellLacks() error {
 
 // look opens a path of the process as O_PATH. The kernel has told it without links: one that is there now was put in
 // its way.
-func (r *Restorer) look(name []byte) (int, error) {
-	return r.keep(unix.Openat2(r.root, string(name), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
-		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_SYMLINKS}))
+func (r *Restorer) look(name []byte) (int, error) { return r.keep(lookIn(r.root, name)) }
+
+func lookIn(root int, name []byte) (int, error) {
+	return unix.Openat2(root, string(name), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_SYMLINKS})
 }
 
 // find looks for the same inode, or for one that is as good for who only reads it.
@@ -232,8 +234,9 @@ func (r *Restorer) find(in *Inode) (int, error) {
 		return -1, err
 	}
 	sameBoot := r.host.machine.Boot == r.Machine.Boot
+	sameNode := r.move == nil && (r.job == nil || !r.job.Elsewhere)
 	same := here.Number == in.Number &&
-		(r.move == nil || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
+		(sameNode || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
 	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group,

@@ -20,7 +20,7 @@ func describePipe(s *Snapshot, f *openFile) error {
 	switch holders := s.others.holders(f.link, f.inode); {
 	case len(holders) > 0:
 		return s.leavePipe(f, sharedWith(holders[0].pid))
-	case !strings.HasPrefix(f.link, "pipe:") && s.InJob():
+	case !strings.HasPrefix(f.link, "pipe:") && s.InJob() && !s.savesJob():
 		return s.describeFifo(f)
 	case !strings.HasPrefix(f.link, "pipe:"):
 		return s.leavePipe(f, errors.New("a fifo cannot be saved"))
@@ -55,7 +55,7 @@ func (s *Snapshot) packets(f *openFile) bool {
 
 // leavePipe is for one that cannot be taken whole, for a reason.
 func (s *Snapshot) leavePipe(f *openFile, why error) error {
-	if s.InJob() {
+	if s.InJob() && !s.savesJob() {
 		return why
 	}
 	if !s.packets(f) && f.asStream(why) == nil {

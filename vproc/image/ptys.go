@@ -117,6 +117,9 @@ func (s *Snapshot) takeJobTerminal(f *openFile) (is bool, err error) {
 	viaTTY := f.stat.Rdev != uint64(device) // it was opened as /dev/tty
 	if unix.Major(uint64(device)) != ptsMajor || p.Pty == nil || viaTTY && p.Session != own.Session ||
 		!viaTTY && p.devpts != f.stat.Dev {
+		if s.savesJob() { // it may be a standard stream
+			return false, nil
+		}
 		return true, errors.New("the terminal belongs to a login or to another job")
 	}
 	f.Kind, f.Values = kindSlave, []uint64{uint64(number)}

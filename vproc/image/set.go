@@ -12,6 +12,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/vproc/inject"
 )
@@ -36,6 +37,8 @@ type Set struct {
 	// These are only for a job.
 	ptys  map[uint32]ownPty  // by number; nil until they are described
 	fifos map[[2]uint64]bool // those whose content is described, by device and inode
+
+	streams [3]sys.FileID // of a saved job; see checkStream
 }
 
 // commonFile is an open file description of a member.
@@ -207,6 +210,9 @@ func (c *Commons) Close() {
 }
 
 func (r *Restorer) commons() (*Commons, error) {
+	if r.job != nil {
+		return r.job.Commons, nil
+	}
 	if m, is := r.move.(Member); is && m.Commons() != nil {
 		return m.Commons(), nil
 	}

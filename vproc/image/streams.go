@@ -113,6 +113,9 @@ func reopenTerminal(r *Restorer, f *File) (int, error) {
 	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
 		return -1, fmt.Errorf("descriptor %d must be a terminal, as it was when the process was saved", f.Stream-1)
 	}
+	if r.job != nil { // opening it as root could give the job more access than the caller has
+		return fd, nil
+	}
 	return r.openAgain(fd, int(f.Flags))
 }
 
