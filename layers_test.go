@@ -68,7 +68,7 @@ vproc/internal/poll                                  # waits for channels, descr
 vproc/adoption vproc/jobs                                       # reserves the IDs of processes that have no surrogate; which processes belong together
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/rexec/protocol                                 # messages of remote execution and migration
-vproc/rexec/lifecycle                                # when remote commands start, run and end
+vproc/rexec/lifecycle vproc/checkpoint               # when remote commands start, run and end; the images of jobs
 vproc/rexec/persist                                  # the state of remote commands that survives rexecd
 vproc/rexec/stdio                                    # standard streams and terminals of remote commands
 vproc/migrate                                        # process migration

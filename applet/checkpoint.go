@@ -15,24 +15,29 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/whole"
+	"ssi/vproc/checkpoint"
 	"ssi/vproc/image"
 )
 
-var errRootOnly = errors.New("only root may do this")
-
 func newCheckpoint(env *Env) *cobra.Command {
-	var kill bool
+	var kill, job bool
 	cmd := &cobra.Command{
 		Use: "checkpoint PID FILE",
-		Long: `checkpoint saves a running process to a file, from which "ssi restart" can resume
-it. The process is frozen while it is saved. The file contains all of its memory,
-including any secrets, but not the contents of its open files. A process that
-cannot be saved, such as one with children or sockets, is refused with the reason.
+		Long: `checkpoint saves a running process and its descendants to a file, from which "ssi
+restart" can resume them. They are frozen while they are saved. The file contains
+all of their memory, but not the contents of their open files. A job that cannot
+be saved, such as one with network sockets, is refused with the reason.
 
-Run it as root on the node where the process runs. It does not need a cluster.`,
-		Example: `  ssi checkpoint 33102 /var/tmp/job.img
+Run it as the job's owner or as root, on the node where the job runs. The file is
+encrypted, and can be restarted only in this cluster.
+
+If root saves a process without children, the file is not encrypted, only root can
+restart it, and neither command needs a cluster. --job turns this off.`,
+		Example: `  ssi checkpoint 33102 job.img
   onnode 2 ssi checkpoint --kill 70001 /srv/job.img`,
 		Args: Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -40,22 +45,20 @@ Run it as root on the node where the process runs. It does not need a cluster.`,
 			if err != nil || len(pids) != 1 {
 				return Usagef("%q is not a process ID", args[0])
 			}
-			if err := checkpoint(cmd.Context(), env, pids[0], args[1], kill); err != nil {
+			if err := save(cmd.Context(), env, pids[0], args[1], kill, job); err != nil {
 				return fmt.Errorf("cannot save process %d: %w", pids[0], err)
 			}
 			return nil
 		},
 	}
-	cmd.Flags().BoolVarP(&kill, "kill", "k", false, "kill the process once the file is written")
-	return Manual(cmd, "0 the process was saved\n1 it was not saved and is still running; stderr says why\n"+
+	cmd.Flags().BoolVarP(&kill, "kill", "k", false, "kill the processes once the file is written")
+	cmd.Flags().BoolVarP(&job, "job", "j", false, "save even a single process as a job, which its owner can restart")
+	return Manual(cmd, "0 the job was saved\n1 it was not saved and is still running; stderr says why\n"+
 		"2 usage error",
 		"ssi-restart(1)", "migrate(1)")
 }
 
-func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill bool) error {
-	if os.Geteuid() != 0 {
-		return errRootOnly
-	}
+func save(ctx context.Context, env *Env, pid id.PID, path string, kill, job bool) error {
 	here, _ := os.ReadFile("/proc/self/where") // there is none in a local view
 	if node, err := os.ReadFile(fmt.Sprintf("/proc/%d/where", pid)); err == nil && !bytes.Equal(node, here) {
 		return fmt.Errorf("it runs on another node; use `onnode %s ssi checkpoint`", bytes.TrimSpace(node))
@@ -64,6 +67,9 @@ func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill boo
 		return fmt.Errorf("%s is not a regular file", path)
 	}
 	defer meanwhile(env, "writing "+path)()
+	if job || os.Geteuid() != 0 || len(proc.Children(int32(pid))) > 0 {
+		return saveJob(ctx, env, api.CheckpointJob{PID: pid, Kill: kill}, path)
+	}
 	return image.Checkpoint(ctx, int(pid), kill, func(s *image.Snapshot) error {
 		return whole.Create(path, 0o600, func(f *os.File) error { return s.Save(f) })
 	})
@@ -72,56 +78,65 @@ func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill boo
 func newRestart(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restart FILE",
-		Long: `restart resumes a process saved by "ssi checkpoint" and waits for it to exit. The
-process keeps its PID, user and open files, which must still be at the same paths.
-Standard streams that were a terminal or shared with other processes are replaced
-by those of this command. Of its clocks, only the time of day has advanced.
+		Long: `restart resumes a job saved by "ssi checkpoint" on this node, and waits for its main
+process to exit. The processes keep their PIDs, which must be free on all nodes,
+and their open files, which must still be at the same paths. Standard streams that
+were a terminal or shared with other processes are replaced by those of this
+command. Of their clocks, only the time of day has advanced.
 
-Requires root, a file owned by root, and the kernel on which the process was
-saved.`,
-		Example: `  ssi restart /var/tmp/job.img`,
-		Args:    Args(1, 1),
+Run it as the job's owner or as root. The owner must still have the job's groups,
+limits and priority, and access to its files. A file that is not encrypted must
+belong to root.`,
+		Example: `  ssi restart job.img
+  onnode 3 ssi restart /srv/job.img`,
+		Args: Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			runtime.LockOSThread() // it is the parent, of whose end the process may want to hear
 			defer runtime.UnlockOSThread()
-			pid, err := restart(cmd.Context(), env, args[0])
+			wait, err := restart(cmd.Context(), env, args[0])
 			if err != nil {
 				return &failed{status: 126, err: fmt.Errorf("%s: %w", args[0], err)}
 			}
-			return awaitRestarted(pid)
+			return wait()
 		},
 	}
 	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n"+
+		"125 the job was restarted, but its exit status is unknown; stderr says why\n"+
 		"126 it was not restarted; stderr says why\n2 usage error",
 		"ssi-checkpoint(1)", "migrate(1)")
 }
 
-func restart(ctx context.Context, env *Env, path string) (pid int, err error) {
-	if os.Geteuid() != 0 {
-		return 0, errRootOnly
-	}
+// restart returns a function that waits for the main process, and must be called.
+func restart(ctx context.Context, env *Env, path string) (wait func() error, err error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	f := os.NewFile(uintptr(fd), path)
 	defer func() { _ = f.Close() }()
+	defer meanwhile(env, "reading "+path)()
+	file := bufio.NewReader(f)
 	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
-		return 0, errors.New("users other than root can write to the file, which would let them run code as root")
+	req := api.RestartJob{Trusted: unix.Fstat(fd, &st) == nil && st.Uid == 0 && st.Mode&0o022 == 0}
+	switch {
+	case checkpoint.IsSealed(file):
+		return restartJob(ctx, env, req, file)
+	case os.Geteuid() != 0:
+		return nil, errors.New("it is not the image of a job; only root may restart that of a single process")
+	case !req.Trusted:
+		return nil, errors.New("users other than root can write to the file, which would let them run code as root")
 	}
-	in, err := image.ReadHead(bufio.NewReader(f))
+	in, err := image.ReadHead(file)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	pid = in.Process.PID()
+	pid := in.Process.PID()
 	if self, err := os.ReadFile("/proc/cluster/self"); err == nil {
 		if home := id.PID(pid).Home(); home != 0 && home.String() != string(bytes.TrimSpace(self)) {
-			return 0, fmt.Errorf("its PID, %d, belongs to node %d; use `onnode %[2]d ssi restart`", pid, home)
+			return restartJob(ctx, env, req, in.Unread())
 		}
 	}
-	defer meanwhile(env, "reading "+path)()
-	return pid, image.Restart(ctx, in, [3]int{0, 1, 2})
+	return func() error { return awaitRestarted(pid) }, image.Restart(ctx, in, [3]int{0, 1, 2})
 }
 
 // awaitRestarted waits for a child, and passes on what asks this process to end. The keys of the terminal reach both.

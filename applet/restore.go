@@ -65,7 +65,7 @@ with cluster init.`,
 
 func restore(cmd *cobra.Command, env *Env, name string, o InitOptions) error {
 	if os.Geteuid() != 0 {
-		return errRootOnly
+		return errors.New("only root may do this")
 	}
 	r, err := readSnapshot(cmd, env, name, o.Root)
 	if err != nil {

@@ -144,6 +144,7 @@ func Open(c Config) (s *Space, err error) {
 	})
 	registerDirect(t, c.API, s.rexec)
 	s.registerDrain(t, c.API)
+	s.registerCheckpoints(c.API)
 	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))

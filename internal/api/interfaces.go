@@ -34,6 +34,7 @@ func methods() []method {
 		{MethodMachineDeny, MachineDenyParams{}, MachineReply{}}, {ProcessList, ListProcesses{}, ProcessBatch{}},
 		{ProcessSignal, SignalProcesses{}, ProcessResults{}}, {ProcessRenice, ReniceProcesses{}, ProcessResults{}},
 		{ProcessMigrate, MigrateProcess{}, Migrated{}}, {ProcessWhere, WhereProcess{}, ProcessPlace{}},
+		{ProcessCheckpoint, CheckpointJob{}, struct{}{}}, {ProcessRestart, RestartJob{}, struct{}{}},
 		{ProcessLoads, ListLoads{}, Loads{}}, {MethodRegistryGet, RegistryGetParams{}, RegistryGetReply{}},
 		{MethodRegistryList, RegistryListParams{}, RegistryListReply{}}, {MethodRegistryPut, RegistryPutParams{},
 			RegistryWriteReply{}}, {MethodRegistryCAS, RegistryCASParams{}, RegistryWriteReply{}},

@@ -17,7 +17,23 @@ const (
 	ProcessWhere   = "ssi.process.Where"   // WhereProcess → ProcessPlace
 	ProcessShell   = "ssi.process.Shell"   // nothing → nothing; the caller is bash-ll
 	ProcessLoads   = "ssi.process.Loads"   // ListLoads → Loads
+
+	ProcessCheckpoint = "ssi.process.Checkpoint" // CheckpointJob → upgrade to package checkpoint; its owner or root
+	ProcessRestart    = "ssi.process.Restart"    // RestartJob → likewise
 )
+
+// CheckpointJob asks for the image of a process on this node and its descendants.
+type CheckpointJob struct {
+	PID  id.PID `json:"pid"`
+	Kill bool   `json:"kill,omitempty"` // end them once the caller has stored the image
+}
+
+// RestartJob asks to restart an image on this node.
+type RestartJob struct {
+	// Trusted means that only root can write the file. The image may then be that of a single process, which is not
+	// sealed, and the job gets its files without a check of its access. It is ignored unless the caller is root.
+	Trusted bool `json:"trusted,omitempty"`
+}
 
 const (
 	// MaxPIDs is how many PIDs one call may name.

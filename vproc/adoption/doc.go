@@ -11,6 +11,7 @@
 //
 //	report.go    pure: the messages, and how they are merged
 //	service.go   the node daemon's part
+//	claim.go     the IDs of a job that is restarted from a checkpoint
 //
 // Service.Run has one goroutine that asks, and one that notifies other home nodes. Their calls to several nodes run in
 // parallel. Service.mu is a leaf lock.

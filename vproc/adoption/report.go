@@ -42,8 +42,10 @@ type Result struct {
 	Conflicts []id.PID // the PIDs that are in use both here and on a host
 }
 
-// Request is the message on a connection to rexecd. The reply is a Result if it has Holds, and otherwise a Report.
+// Request is the message on a connection to rexecd. The reply is a Result if it has Holds, a ClaimResult if it has a
+// Claim, and otherwise a Report.
 type Request struct {
+	Claim []id.PID `json:",omitempty"`
 	Home  id.Node
 	Holds *Holds
 }

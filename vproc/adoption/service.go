@@ -23,6 +23,8 @@ import (
 const (
 	methodReport  = "ssi.adoption.Report"  // the home node → Report
 	methodChanged = "ssi.adoption.Changed" // nothing → nothing
+	methodClaim   = "ssi.adoption.Claim"   // IDs → ClaimResult
+	methodRefresh = "ssi.adoption.Refresh" // like methodChanged, but returns when the home node has asked
 
 	// refreshTime is how long the ID of an exited thread or an empty group may stay reserved.
 	refreshTime = 30 * time.Second
@@ -51,19 +53,22 @@ type Service struct {
 
 	mu         sync.Mutex
 	unnotified map[id.Node]bool
-	suspects   []id.PID // the last Result.Conflicts
-	conflicts  []id.PID // those that the one before had too
+	nextRound  chan struct{} // closed after the next call of ask
+	suspects   []id.PID      // the last Result.Conflicts
+	conflicts  []id.PID      // those that the one before had too
 }
 
 // New returns a Service, and registers its methods with the transport.
 func New(c Config) *Service {
 	s := &Service{c: c, stale: make(chan struct{}, 1), pending: make(chan struct{}, 1),
-		reserved: make(chan struct{}), unnotified: map[id.Node]bool{}}
+		reserved: make(chan struct{}), unnotified: map[id.Node]bool{}, nextRound: make(chan struct{})}
 	t := c.Cluster.Transport()
 	t.Handle(methodReport, ics.JSON(func(ctx context.Context, home id.Node) (r Report, err error) {
 		err = c.Rexecd(ctx, Request{Home: home}, &r)
 		return r, err
 	}))
+	t.Handle(methodClaim, ics.JSON(s.serveClaim))
+	t.Handle(methodRefresh, ics.JSON(s.serveRefresh))
 	t.Handle(methodChanged, ics.JSON(func(context.Context, struct{}) (struct{}, error) {
 		poll.Wake(s.stale)
 		return struct{}{}, nil
@@ -123,7 +128,9 @@ func (s *Service) Run(ctx context.Context) error {
 			_, _ = s.c.Cluster.Serving().Wait(ctx, func(v cluster.Serving) bool { return v.OK }) // ask checks
 			var view *member.View
 			view, membership = s.c.Cluster.Members().Get()
+			ended := s.beginRound()
 			r := s.ask(ctx, view, earlier)
+			close(ended)
 			if earlier, held = r.reports, r.Held; r.answered {
 				reserved()
 			}

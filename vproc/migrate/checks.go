@@ -29,17 +29,22 @@ func (o *order) checkPermission() error {
 	if err != nil {
 		return errno.New(errno.NotFound, "", 0, "no such process")
 	}
-	var st unix.Stat_t // root owns the file if the process is not dumpable
-	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
-		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
-		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
-	if o.Call == nil && (o.By.Scoped || !own && !o.By.Root()) {
+	if o.Call == nil && !o.byOwnerOrRoot(status) {
 		return errno.New(errno.Permission, "", 0, "only its owner and root may migrate it")
 	}
 	if ignored, _ := strconv.ParseUint(string(proc.Field(status, "SigIgn")), 16, 64); ignored>>(SIGMIGRATE-1)&1 != 0 {
 		return errno.New(errno.Permission, "", 0, "it is pinned because it ignores SIGMIGRATE (SIGSTKFLT)")
 	}
 	return nil
+}
+
+// byOwnerOrRoot takes the process's proc_pid_status(5).
+func (o *order) byOwnerOrRoot(status []byte) bool {
+	var st unix.Stat_t // root owns the file if the process is not dumpable
+	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
+		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
+		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
+	return !o.By.Scoped && (own || o.By.Root())
 }
 
 func (o *order) checkProcessSpace() error {

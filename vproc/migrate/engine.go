@@ -90,6 +90,8 @@ func (eng *Engine) Serve(connType byte, node id.Node, conn net.Conn) bool {
 	switch connType {
 	case protocol.ConnOrder:
 		eng.serveOrder(conn)
+	case protocol.ConnCheckpoint:
+		eng.serveCheckpoint(conn)
 	case protocol.ConnMigration:
 		eng.serveTarget(node, conn)
 	case protocol.ConnGuestTunnel:

@@ -3,6 +3,8 @@ package migrate
 import (
 	"os"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/id"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
@@ -31,6 +33,11 @@ type Host interface {
 	// Depart ends a frozen member of a job after its commit or, on its home node, turns it into its holder. migrated
 	// has the siginfo_t of the pending signals that the copy has.
 	Depart(p *inject.Process, to id.Node, token [protocol.TokenSize]byte, migrated [][]byte)
+	// Expect reports the IDs of a job that is to be restarted as in use here, until done is called. It fails if one
+	// is in use already.
+	Expect(ids []id.PID) (done func(), err error)
+	// WatchExit delivers the exit status of a child of init, or nil if that leaves with its job. stop must be called.
+	WatchExit(pid int32) (ended <-chan *unix.WaitStatus, stop func())
 }
 
 // Outgoing is a command that migrates away from a node other than its home. A value serves one attempt.

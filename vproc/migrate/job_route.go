@@ -27,14 +27,19 @@ func (m *jobRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 	if err := m.dump(set, &image.Streams{TerminalAt: -1}); err != nil {
 		return nil, err
 	}
-	s := m.snapshot
 	own := m.tree[slices.IndexFunc(m.tree, func(c *image.Child) bool { return c.Pid == int32(m.PID) })]
-	user := userOf(s.Credentials)
-	return &protocol.Request{Files: protocol.NoStdin, Adopted: true,
-		Session: protocol.Session{Token: m.Token, Caller: own.Pid, Inode: m.Inode},
-		Spec: proc.Spec{Argv: []string{cmp.Or(string(s.Threads[0].Name), "a process")}, Dir: "/",
+	req := memberRequest(m.snapshot.Process, own)
+	req.Session.Token, req.Session.Inode = m.Token, m.Inode
+	return req, nil
+}
+
+// memberRequest returns the command for a member of a job, without its token.
+func memberRequest(dump *image.Process, own *image.Child) *protocol.Request {
+	user := userOf(dump.Credentials)
+	return &protocol.Request{Files: protocol.NoStdin, Adopted: true, Session: protocol.Session{Caller: own.Pid},
+		Spec: proc.Spec{Argv: []string{cmp.Or(string(dump.Threads[0].Name), "a process")}, Dir: "/",
 			UID: user.UID, GID: user.GID,
-			Place: proc.Place{PID: own.Pid, Parent: own.Parent, Group: own.Group, Session: own.Session}}}, nil
+			Place: proc.Place{PID: own.Pid, Parent: own.Parent, Group: own.Group, Session: own.Session}}}
 }
 
 func (m *jobRoute) commit(func(int32) bool) error {

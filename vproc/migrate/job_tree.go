@@ -16,6 +16,15 @@ import (
 // jobTree returns the processes of the job that has the given members, parents first. It fails if the job cannot
 // leave this node as a whole.
 func (eng *Engine) jobTree(known []int32) (tree []*image.Child, err error) {
+	all, err := clusterProcesses()
+	if err != nil {
+		return nil, err
+	}
+	return treeOf(all, closeJob(all, known, eng.isSubstitute), eng.checkMember)
+}
+
+// clusterProcesses returns the processes of this node that have cluster-wide PIDs.
+func clusterProcesses() (map[int32]proc.Relatives, error) {
 	pids, err := proc.Numbers("/proc")
 	if err != nil {
 		return nil, err
@@ -26,11 +35,16 @@ func (eng *Engine) jobTree(known []int32) (tree []*image.Child, err error) {
 			all[int32(pid)] = r
 		}
 	}
-	members := closeJob(all, known, eng.isSubstitute)
+	return all, nil
+}
+
+// treeOf describes the members of a job, each of which must pass check.
+func treeOf(all map[int32]proc.Relatives, members []int32,
+	check func(*image.Child, []int32) error) (tree []*image.Child, err error) {
 	for _, pid := range members {
 		r := all[pid]
 		c := &image.Child{Pid: pid, Parent: r.Parent, Group: r.Group, Session: r.Session}
-		if err := eng.checkMember(c, members); err != nil {
+		if err := check(c, members); err != nil {
 			return nil, err
 		}
 		if !slices.Contains(members, r.Parent) {

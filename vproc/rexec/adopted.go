@@ -35,8 +35,9 @@ type adoptedTable struct {
 
 	mu         sync.Mutex // a leaf lock
 	byPID      map[int32]adoptedProcess
-	exits      []adoptedExit // oldest first
-	departures uint64        // see adoption.Report
+	exits      []adoptedExit   // oldest first
+	departures uint64          // see adoption.Report
+	expected   map[id.PID]bool // the IDs of jobs that are being restarted here
 }
 
 type adoptedProcess struct {
@@ -52,14 +53,16 @@ type adoptedExit struct {
 
 func newAdoptedTable(env *daemonEnv, link *nodeLink, procs *processTable) *adoptedTable {
 	return &adoptedTable{daemonEnv: env, nodeLink: link, procs: procs,
-		byPID: map[int32]adoptedProcess{}, departures: rand.Uint64() >> 32}
+		byPID: map[int32]adoptedProcess{}, expected: map[id.PID]bool{}, departures: rand.Uint64() >> 32}
 }
 
 // markPath is a file that exists once this node has adopted a process, because a report is expensive.
 func (at *adoptedTable) markPath() string { return filepath.Join(at.c.RunDir, "has-adopted") }
 
+func (at *adoptedTable) mark() error { return os.WriteFile(at.markPath(), nil, 0o600) }
+
 func (at *adoptedTable) add(p *process, arriving bool) {
-	if err := os.WriteFile(at.markPath(), nil, 0o600); err != nil {
+	if err := at.mark(); err != nil {
 		at.log.Error("cannot record an adoption; the home node may lose track of the process",
 			"op", "adoption", "pid", p.pid, "err", err)
 	}
@@ -160,7 +163,8 @@ func (at *adoptedTable) report(home id.Node) (r adoption.Report) {
 	if unix.Access(at.markPath(), unix.F_OK) != nil {
 		return r
 	}
-	r.Others = at.otherIDs(home)
+	r.Others = at.expectedIDs(home) // first, because an ID stops being expected when it is in use
+	r.Others = append(r.Others, at.otherIDs(home)...)
 	r.Processes, r.Exits = map[id.PID]adoption.Process{}, map[id.PID]unix.WaitStatus{}
 	at.mu.Lock()
 	adopted := maps.Clone(at.byPID)

@@ -35,6 +35,7 @@ type holderTable struct {
 	held      map[int32]time.Duration // processes, with the sys.Boottime at which they left this node, or 0
 	reserved  map[int32]bool          // other IDs
 	returning map[int32]int           // the number of migrations to this node that need each ID
+	claimed   time.Duration           // the sys.Boottime of the last claim
 }
 
 // notes has the host of each holder's process, for the next rexecd.
@@ -125,7 +126,8 @@ func (ht *holderTable) releaseUnused(h *adoption.Holds) {
 		ht.nodeLink.setHeld(pid, 0)
 	}
 	for pid := range ht.reserved {
-		if _, used := slices.BinarySearch(h.Others, id.PID(pid)); !used {
+		_, used := slices.BinarySearch(h.Others, id.PID(pid))
+		if !used && !h.Processes[id.PID(pid)].Arriving && ht.claimed < h.Began {
 			ht.unreserve(pid)
 		}
 	}

@@ -54,7 +54,7 @@ func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incom
 		return nil, protocol.Failf(errno.Invalid, h.c.Node, "%w", resume.ErrFrame)
 	}
 	from, place := home, req.Spec.Place
-	if home == h.c.Node {
+	if home == h.c.Node && !req.Adopted {
 		from, place = 0, proc.Place{}
 	}
 	c := h.newCommand(from, req)

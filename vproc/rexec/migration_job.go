@@ -27,6 +27,7 @@ func (h migrationHost) HasCaller(pid int32) bool { return h.adopted.hasCaller(pi
 
 func (h migrationHost) Depart(p *inject.Process, to id.Node, token [protocol.TokenSize]byte, migrated [][]byte) {
 	pid := int32(p.PID)
+	h.procs.watchers.end(pid, nil)
 	if h.adopted.depart(pid); !h.isHome(pid) {
 		p.End()
 	} else if err := h.holders.replace(p, to, token, migrated); err != nil {
@@ -80,6 +81,8 @@ func (d *Daemon) serveAdoption(conn net.Conn) {
 	var reply any
 	switch {
 	case d.c.Places == nil:
+	case r.Claim != nil:
+		reply = adoption.ClaimResult{Checked: true, InUse: d.runner.claim(r.Claim)}
 	case r.Holds != nil:
 		reply = d.runner.holders.update(r.Holds)
 	default:

@@ -23,6 +23,7 @@ type processTable struct {
 	records      proc.Notes                      // the processes that a restarted rexecd must resume or hang up
 	reaping      proc.Notes                      // see reap
 	hangups      *hangups
+	watchers     exitWatchers
 	running      lifecycle.Processes[*process]
 	added        chan struct{} // wakes sweep; capacity 1
 	lease        *guestLease
@@ -112,6 +113,9 @@ func (pt *processTable) ended(p *process, e proc.Exit) {
 
 // report handles an exit, stop or continuation reported by PID 1 or by Places. It does not block.
 func (pt *processTable) report(e proc.Exit) {
+	if lifecycle.Ended(e.Status) {
+		pt.watchers.end(e.PID, &e.Status)
+	}
 	pt.mu.Lock()
 	p := pt.running.Report(e, sys.Boottime())
 	pt.mu.Unlock()

@@ -22,6 +22,7 @@ const (
 	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
 	ConnAdoption    = 'A' // unused; an adoption.Request and its reply, as JSON
 	ConnServed      = 'V' // unused; the reply is migrate.Engine.Served as JSON
+	ConnCheckpoint  = 'J' // unused; an order to save or restart a job
 	ConnDirect      = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
 
 	ConnSocketCall = usock.ForErrand // unused; a socket call from iod

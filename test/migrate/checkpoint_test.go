@@ -1,0 +1,150 @@
+package migrate_test
+
+import (
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// savedTree is a job whose members share a pipe with unread data, memory, a file offset and a locked file. It has a
+// thread, a zombie, a stopped child and a session of its own. Each line of input makes a round through all of that.
+const savedTree = `import fcntl, mmap, os, signal, sys, threading
+memory, (r, w), (back, done) = mmap.mmap(-1, 1), os.pipe(), os.pipe()
+log, lock = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC), os.open("lock", os.O_RDWR | os.O_CREAT)
+def child(f):
+    if pid := os.fork(): return pid
+    f(); os._exit(7)
+def work():
+    os.setsid(); os.close(w); fcntl.flock(lock, fcntl.LOCK_EX); os.write(done, b".")
+    while os.read(r, 1):
+        memory[0] += 1; os.write(log, b"c"); os.write(done, b".")
+worker, zombie = child(work), child(int)
+stopped = child(lambda: (os.close(w), os.kill(os.getpid(), signal.SIGSTOP)))
+os.waitid(os.P_PID, zombie, os.WEXITED | os.WNOWAIT); os.waitid(os.P_PID, stopped, os.WSTOPPED | os.WNOWAIT)
+threading.Thread(target=signal.pause, daemon=True).start()
+def ids(): return os.getpid(), os.getsid(worker), os.getuid(), sorted(os.listdir("/proc/self/task"))
+os.read(back, 1); first = ids(); os.write(w, b".")
+for line in sys.stdin:
+    os.read(back, 1); os.write(log, b"p"); print(memory[0], ids() == first, flush=True)
+    os.write(w, b".")
+    while memory[0] * 2 - 1 != os.lseek(log, 0, os.SEEK_CUR): pass
+os.close(w); os.kill(stopped, signal.SIGCONT)
+print([os.waitpid(pid, 0)[1] >> 8 for pid in (worker, zombie, stopped)], open("log").read()); sys.exit(42)
+`
+
+// checkpointPrelude starts savedTree in a new shared directory. $U runs a command as the job's owner.
+const checkpointPrelude = harness.DialogPrelude + `cd $(mktemp -dp /srv); chmod 777 .
+U="setpriv --reuid=65534 --regid=65534 --groups=7"
+start() { run $U /usr/bin/python3 /srv/tree.py; pid=$P; ask; }
+save() { "$@" ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; }
+`
+
+// TestCheckpointJobs: a job's owner and root save it and restart it on any node, and the image gives no other rights.
+func TestCheckpointJobs(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.Script(1, "cat >/srv/tree.py <<'END'\n"+savedTree+"END")
+	c.WaitOutput(2, "ls /srv", "tree.py")
+	c.WaitOutput(3, "ls /srv", "tree.py")
+	c.Expect(nil, checkpointPrelude+`start; $U ssi checkpoint $pid img; ask
+save $U; run $U ssi restart img; ask; flock -n lock true || echo locked
+save; chown 65534 img; run $U onnode 2 ssi restart img; ask; where_pid $pid; kill -0 $pid
+save $U onnode 2; run onnode 3 ssi restart img; ask; where_pid $pid
+for n in 1 2 3; do onnode $n ssi restart img 2>&1 | grep -c 'PID .* is in use'; done
+save onnode 3; run ssi restart img; ask; end`,
+		`^1 True\n2 True\n3 True\nlocked\n4 True\n2\n5 True\n3\n1\n1\n1\n6 True\n\[7, 7, 7\] (cp){6}c\nstatus 42\n$`)
+	// The image of a single process, as the last release writes it.
+	c.Expect(nil, checkpointPrelude+`run cat; pid=$P; ask a; save; head -n 1 img
+run onnode 2 ssi restart img; ask b; where_pid $pid; end`, "^a\nssi process image\nb\n2\nstatus 0\n$")
+	refusedRestarts(c)
+	refusedCheckpoints(c)
+	restartOnTerminal(c)
+}
+
+// TestCheckpointOfLostNode: a job is restarted while its home node is down, and then migrates.
+func TestCheckpointOfLostNode(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.WaitOutput(3, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(3, `cd /srv; setsid -f sh -c 'echo $$ >pid; sleep 9871 | sleep 9872' </dev/null >/dev/null 2>&1`)
+	c.WaitProcesses(3, "sleep 9871", 1)
+	c.WaitProcesses(3, "sleep 9872", 1)
+	c.Script(3, "ssi checkpoint $(cat /srv/pid) /srv/img")
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
+	c.WaitMatch(1, "clusternode_getstate 3", "DOWN")
+	c.Expect(nil, `pid=$(cat /srv/pid); ssi restart /srv/img 2>/tmp/why &
+until migrate -j 2 $pid >/dev/null 2>&1; do kill -0 $! || exit; done; wait $!; echo $?; cat /tmp/why
+where_pid $pid; ssi restart /srv/img 2>&1; true`,
+		`^125\nrestart: cannot wait .* has migrated .*\n2\nrestart: .*node 2: PID \d+ is in use.*\n$`)
+}
+
+// refusedRestarts: after each refusal, no process of the job is left, and the image still works.
+func refusedRestarts(c *harness.Cluster) {
+	script, want := checkpointPrelude+`start; save $U; chmod 644 img
+try() { "$@" 2>&1 </dev/null; echo $?; }
+`, "^1 True\n"
+	for _, refusal := range [][2]string{
+		{"try setpriv --reuid=1 --regid=65534 --groups=7 ssi restart img", "it belongs to user 65534"},
+		{"try setpriv --reuid=65534 --regid=65534 --clear-groups ssi restart img", "it has group 7"},
+		{"try $U --no-new-privs ssi restart img", "no_new_privs"},
+		{"try $U --bounding-set=-chown ssi restart img", "bounding set"},
+		{"try prlimit --nofile=99 $U ssi restart img", "hard resource limit 7"},
+		{"try prlimit --nice=0 nice $U ssi restart img", "nice value 0"},
+		{"try unshare -m $U ssi restart img", "private mount namespace"},
+		{"chmod 700 .; cp img ../copy; try $U ssi restart /srv/copy; chmod 777 .", "user 65534 cannot open /srv/.*/log"},
+		{"chmod 700 .; try ssi restart img; chmod 777 .", "user 65534 cannot open /srv/.*/log"},
+		{"chmod 400 log; try $U ssi restart img; chmod 755 log", "the path refers to a different file"},
+		{"head -c -9 img >bad; try $U ssi restart bad", "unexpected end of data"},
+		{"cp img bad; printf damage | dd of=bad bs=1 seek=$(($(wc -c <img) - 99)) conv=notrunc status=none; " +
+			"try $U onnode 2 ssi restart bad", "damaged"},
+		{"sleep 600 3>&- 4<&- & asleep $!; ssi checkpoint -k $! bad; chmod 644 bad; try $U ssi restart bad", "only root may"},
+	} {
+		script, want = script+refusal[0]+"\n", want+"restart: .*"+refusal[1]+".*\n126\n"
+	}
+	c.Expect(nil, script+"run $U ssi restart img; ask; end", want+`2 True\n\[7, 7, 7\] cpcpc\nstatus 42\n$`)
+}
+
+// refusedCheckpoints: a job that cannot be saved continues, and no file is written.
+func refusedCheckpoints(c *harness.Cluster) {
+	const job = `run %s /usr/bin/python3 -Suc 'import ctypes, fcntl, os, time, _socket as socket
+f = open("file", "w"); r, w = os.pipe()
+if not os.fork(): CHILD; os.write(w, b"."); os.close(w); os.read(os.pipe()[0], 1)
+os.read(r, 1); print(input()); print(input())'; ask a; $U ssi checkpoint -k $P img 2>&1; pkill -P $P; ask b; end; ls`
+	for _, refusal := range [][3]string{
+		{"", "pass", "only its owner and root"},
+		{"$U", "ctypes.CDLL(None).prctl(4, 0)", `process \d+: only its owner and root`},
+		{"$U", `os.chmod("file", 0o400)`, "user 65534 cannot open /srv/.*/file"},
+		{"$U", "s = socket.socket()", "a network socket cannot be saved"},
+		{"$U", "fcntl.lockf(f, fcntl.LOCK_EX)", "another one has locked the file"},
+	} {
+		c.Expect(nil, checkpointPrelude+strings.NewReplacer("%s", refusal[0], "CHILD", refusal[1]).Replace(job),
+			"^a\ncheckpoint: .*"+refusal[2]+".*\nb\nstatus 0\nfile\n$")
+	}
+	c.Expect(nil, "ssi checkpoint $$ /tmp/img 2>&1; echo $?", "it is the command that saves the job.*\n1\n$")
+}
+
+// restartOnTerminal: a restarted job behaves like a job of the shell that has restarted it.
+func restartOnTerminal(c *harness.Cluster) {
+	s := c.OpenTerminal(1)
+	s.Type("sh -c 'sed -u s/^/got-/ | cat'\n")
+	s.Type("one\n")
+	s.Expect("got-one")
+	c.Script(1, "ssi checkpoint -k $(pgrep -f '^sh -c sed') /srv/img")
+	s.Expect(`READY> $`)
+	s.Type("ssi restart /srv/img\n")
+	s.Type("two\n")
+	s.Expect("got-two")
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(1, "sed -u s/./got-/", true)
+	s.Type("fg\n")
+	c.WaitStopped(1, "sed -u s/./got-/", false)
+	s.Type("\x03")
+	s.Expect(`READY> $`)
+	c.ExpectEqual("the status after ^C", s.Command("echo $?"), "130\n")
+}
