@@ -25,7 +25,8 @@ worker, zombie = child(work), child(int)
 stopped = child(lambda: (os.close(w), os.kill(os.getpid(), signal.SIGSTOP)))
 os.waitid(os.P_PID, zombie, os.WEXITED | os.WNOWAIT); os.waitid(os.P_PID, stopped, os.WSTOPPED | os.WNOWAIT)
 threading.Thread(target=signal.pause, daemon=True).start()
-def ids(): return os.getpid(), os.getsid(worker), os.getuid(), sorted(os.listdir("/proc/self/task"))
+def ids(): return (os.getpid(), os.getsid(worker), os.getuid(), sorted(os.listdir("/proc/self/task")),
+    [fcntl.fcntl(fd, fcntl.F_GETFL) for fd in (r, w, log)])
 os.read(back, 1); first = ids(); os.write(w, b".")
 for line in sys.stdin:
     os.read(back, 1); os.write(log, b"p"); print(memory[0], ids() == first, flush=True)
@@ -59,6 +60,14 @@ save onnode 3; run ssi restart img; ask; end`,
 	// The image of a single process, as the last release writes it.
 	c.Expect(nil, checkpointPrelude+`run cat; pid=$P; ask a; save; head -n 1 img
 run onnode 2 ssi restart img; ask b; where_pid $pid; end`, "^a\nssi process image\nb\n2\nstatus 0\n$")
+	// A child's lock through a shared descriptor, on a file that another node has only by name.
+	c.Expect(nil, checkpointPrelude+`run /usr/bin/python3 -uc 'import fcntl, os
+f = open("/run/local", "w")
+if os.fork(): os.wait()
+else: fcntl.lockf(f, fcntl.LOCK_EX); print(input()); print(input()); os.read(0, 1)'; pid=$P; ask a; save
+onnode 2 sh -c ': >/run/local; ssi restart img 2>&1'
+run ssi restart img; ask b; grep -c "POSIX.* $(pgrep -P $pid) " /proc/locks; end`,
+		"^a\nrestart: .*/run/local: the path refers to a different file here\nb\n1\nstatus 0\n$")
 	refusedRestarts(c)
 	refusedCheckpoints(c)
 	restartOnTerminal(c)

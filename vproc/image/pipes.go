@@ -87,19 +87,43 @@ func reopenPipe(r *Restorer, f *File) (fd int, err error) {
 		r.pairs[f.Values[0]], r.opened = ends, append(r.opened, ends[:]...)
 		err = unix.Fchown(ends[0], int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
 	}
-	if err == nil && f.Kind == kindPackets {
-		_, err = unix.FcntlInt(uintptr(ends[1]), unix.F_SETFL, unix.O_DIRECT|unix.O_NONBLOCK)
-	}
-	for _, piece := range append(f.Pieces, f.Data) {
-		if err == nil && len(piece) > 0 {
-			_, err = unix.Write(ends[1], piece)
-		}
+	if err == nil && len(f.Pieces)+len(f.Data) > 0 {
+		err = r.fillPipe(ends[0], f)
 	}
 	if err == nil {
-		fd, err = r.openAgain(ends[0], int(f.Flags)&^unix.O_DIRECT)
+		fd, err = r.pipeEnd(ends, f)
 	}
 	if err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, int(f.Flags))
 	}
 	return fd, err
+}
+
+// fillPipe writes through an end of its own, because the process may already have the original one.
+func (r *Restorer) fillPipe(pipe int, f *File) error {
+	fd, err := r.openAgain(pipe, unix.O_WRONLY|unix.O_NONBLOCK)
+	flags := unix.O_NONBLOCK
+	if f.Kind == kindPackets {
+		flags |= unix.O_DIRECT
+	}
+	if err == nil {
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, flags)
+	}
+	for _, piece := range append(f.Pieces, f.Data) {
+		if err == nil && len(piece) > 0 {
+			_, err = unix.Write(fd, piece)
+		}
+	}
+	return err
+}
+
+// pipeEnd returns an open file description for f. Only those of pipe(2) can lack O_LARGEFILE, which open(2) adds
+// (force_o_largefile in fs/open.c) and F_SETFL cannot clear.
+func (r *Restorer) pipeEnd(ends [2]int, f *File) (int, error) {
+	const largeFile = 0o100000 // unix.O_LARGEFILE is 0
+	if mode := f.mode(); f.Flags&(largeFile|unix.O_PATH) == 0 && mode < len(ends) && !r.givenEnds[ends[mode]] {
+		r.givenEnds[ends[mode]] = true
+		return ends[mode], nil
+	}
+	return r.openAgain(ends[0], int(f.Flags)&^unix.O_DIRECT)
 }
