@@ -38,6 +38,7 @@ type answer struct {
 	data  []byte
 	err   unix.Errno // of the kernel there
 	lost  unix.Errno // there was no answer
+	early int64      // of a stat: see beforeBoot
 	at    time.Time
 }
 
@@ -241,7 +242,8 @@ func (t *tree) tidy(s *answer) {
 	}
 	switch path.Base(q.path) {
 	case "stat":
-		s.data = rewriteStat(s.data, t.table.shift(q.node))
+		shift := t.table.shift(q.node)
+		s.data, s.early = rewriteStat(s.data, shift), beforeBoot(s.data, shift)
 	case "status":
 		s.data = rewriteStatus(s.data)
 	}

@@ -63,7 +63,8 @@
 //
 // PIDs below the first node's PID range are node-local and hidden from other nodes. Such a PID appears as 1 when it is
 // a parent, and as 0 when it is a process group or session. Start times are converted to ticks since the reading node
-// booted; an older process appears to have started at that boot.
+// booted, by the clock of the reader's time namespace (clocks.go); an older process appears to have started at that
+// boot.
 //
 // # Invariants
 //
@@ -82,8 +83,8 @@
 // being read (up to maxFetches). Publisher has none.
 //
 // All locks are leaf locks: Table.mu, tree.mu, the lock of tree.slow, answers.mu, callers.mu, listings.mu,
-// refresher.mu, walkers.mu, the locks of threads, Link.mu, Link.write and Publisher.turn. None is held while notifying
-// the kernel or querying a node, but Publisher.turn is held during a scan of /proc.
+// refresher.mu, walkers.mu, clocks.mu, the locks of threads, Link.mu, Link.write and Publisher.turn. None is held
+// while notifying the kernel or querying a node, but Publisher.turn and clocks.mu are held during a scan of /proc.
 //
 // # Limits
 //
@@ -93,6 +94,7 @@
 //	maxProcesses                 processes per node
 //	maxFile                      bytes of a fetched file
 //	maxAnswers, maxAnswerBytes   number and size of cached files
+//	maxShifted                   recently used stat files of other time namespaces
 //	maxListings                  open directories
 //	maxReply                     bytes of a reply to Poll
 //	maxAlso, maxAlsoBytes        processes and bytes per query

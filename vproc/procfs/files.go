@@ -44,6 +44,9 @@ const (
 // fileTold is no file: with a serial number, a link of a process as it was told to one caller.
 const fileTold = 1<<fileBits - 1
 
+// fileShifted is no file either: with a serial number, a stat as one time namespace sees it. See clocks.go.
+const fileShifted = fileTold - 1
+
 // The directories of numbers and names.
 const (
 	fileFD = iota + filePushed

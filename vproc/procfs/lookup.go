@@ -176,6 +176,10 @@ func (t *tree) entry(r *fuse.Request, n uint64, o *object) {
 	if o.remote {
 		t.fresh.looked()
 	}
+	if split(n).isStat() {
+		t.statEntry(r, n, o)
+		return
+	}
 	r.Entry(o.entry(n))
 }
 
@@ -185,6 +189,7 @@ func (t *tree) lookupRoot(r *fuse.Request) {
 	case ok:
 		t.lookupPID(r, pid)
 	case r.Name == "self" || r.Name == "thread-self":
+		t.noteClocks(r)
 		t.lookupSelf(r)
 	case r.Name == sysvName && !t.bound[r.Name] && t.sharesIPC(r.PID):
 		t.found(r, sysvID)

@@ -24,6 +24,7 @@ type object struct {
 	err     unix.Errno    // what reading it gives instead
 	from    *question     // home has to be asked for the content; nil: not
 	remote  bool          // it tells of another node
+	early   int64         // of a stat: see beforeBoot
 }
 
 // question is what a node is asked.
@@ -75,13 +76,17 @@ func (t *tree) object(n uint64) (object, bool) {
 	case kindRemote, kindItem, kindTask:
 		if i.kind == kindRemote && i.file() == fileTold {
 			return t.toldLink(n)
+		} else if i.kind == kindRemote && i.file() == fileShifted {
+			return t.shiftedStat(n)
 		}
 		q := t.table.on(i.node, i.pid)
 		if q == nil {
 			return object{}, false
 		}
 		o, ok := t.ofProcess(q, i)
-		o.remote = true
+		if o.remote = true; i.isStat() && (i.kind == kindTask || t.clocks.mixed.Load()) {
+			o.name, o.ttl = 0, 0
+		}
 		return o, ok
 	}
 	return object{}, false
@@ -211,7 +216,8 @@ func (t *tree) farObject(n uint64, i ident) (object, bool) {
 
 // ofProcess is a file or directory of a process elsewhere.
 func (t *tree) ofProcess(q *process, i ident) (object, bool) {
-	o := object{attr: fuse.Attr{Nlink: 1, Mtime: q.changed, UID: q.uid, GID: q.gid}, ttl: attrTTL, name: attrTTL}
+	o := object{attr: fuse.Attr{Nlink: 1, Mtime: q.changed, UID: q.uid, GID: q.gid}, ttl: attrTTL, name: attrTTL,
+		early: q.early}
 	switch i.kind {
 	case kindItem:
 		return o, t.item(q, i, &o)
@@ -311,7 +317,7 @@ func (t *tree) fill(o *object, n uint64) {
 	}
 	o.from = nil
 	o.give(a.data)
-	o.attr.Mtime = a.at
+	o.attr.Mtime, o.early = a.at, a.early
 	if o.err = a.err; o.err == unix.EACCES || o.err == unix.EPERM {
 		o.attr.Mode &^= 0o555 // the kernel shall refuse to open it
 	}

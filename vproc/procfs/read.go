@@ -25,7 +25,7 @@ func (t *tree) complete(r *fuse.Request, gone unix.Errno, f func(o *object)) {
 		f(&o)
 	default:
 		t.wait(r, func(ctx context.Context) {
-			_, e := t.answer(ctx, r, r.Node, o.from)
+			_, e := t.answer(ctx, r, t.clocks.unshifted(r.Node), o.from)
 			if e != 0 {
 				t.fail(r, e)
 				return
@@ -42,6 +42,10 @@ func (t *tree) complete(r *fuse.Request, gone unix.Errno, f func(o *object)) {
 func (t *tree) getattr(r *fuse.Request) {
 	if i := split(r.Node); r.Node == localPID(i.pid) && t.stops(r, pidName(i.pid)) {
 		r.Error(unix.ESTALE) // it is a directory for this caller, who looks it up again: see here.go
+		return
+	}
+	if split(r.Node).isStat() && t.clocks.mixed.Load() && t.clocks.offsetOf(r.PID) != 0 {
+		r.Error(unix.ESTALE) // the caller looks it up again, and gets its own: see clocks.go
 		return
 	}
 	t.complete(r, unix.ENOENT, func(o *object) {

@@ -57,6 +57,9 @@ func rewriteStat(b []byte, shift int64) []byte {
 	return append(out, '\n')
 }
 
+// beforeBoot returns the ticks by which a process is older than the result of rewriteStat shows.
+func beforeBoot(b []byte, shift int64) int64 { return max(0, -statField(b, statStart)-shift) }
+
 // withUsage adds to a stat what the process has had on other nodes. Its start may be before the boot then.
 func withUsage(b []byte, more usage.Account) []byte {
 	end := bytes.LastIndexByte(b, ')') + 1

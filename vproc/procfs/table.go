@@ -19,6 +19,7 @@ type process struct {
 	gid     uint32
 	long    bool  // the command line is longer than what is here
 	threads int64 // how many it has
+	early   int64 // see beforeBoot
 	// when this was learned; the kernel drops what it has cached of a file when it gets later
 	changed time.Time
 	files   [filePushed][]byte // as they are seen from here, by index in files
@@ -233,6 +234,7 @@ func (t *Table) process(n id.Node, m *Process, boot int64, now time.Time) *proce
 	if q.files[fileStat] == nil {
 		return nil
 	}
+	q.early = beforeBoot(m.GetStat(), (boot-t.boot)*tick)
 	q.threads = statField(m.GetStat(), statThreads)
 	q.files[fileStatus] = rewriteStatus(m.GetStatus())
 	q.files[fileStatm] = m.GetStatm()

@@ -37,6 +37,7 @@ type tree struct {
 
 	answers    answers
 	callers    callers
+	clocks     *clocks
 	lists      listings
 	walkers    walkers
 	threads    threads
@@ -60,7 +61,7 @@ type tree struct {
 func newTree(ctx context.Context, conn *fuse.Conn, table *Table, peers Peers, real *os.File, bound []string) *tree {
 	t := &tree{
 		conn: conn, table: table, peers: peers, real: real, bound: map[string]bool{}, ids: ownIDs(real), ctx: ctx,
-		answers: newAnswers(), lists: newListings(),
+		answers: newAnswers(), lists: newListings(), clocks: newClocks(real),
 		statics: map[uint64]string{}, hereNames: map[uint16]string{}, settled: map[id.PID]bool{},
 		forget: map[id.PID]bool{}, wake: make(chan struct{}, 1),
 	}
@@ -86,6 +87,9 @@ func (t *tree) handle(r *fuse.Request) {
 	case fuse.Read:
 		t.read(r)
 	case fuse.Opendir:
+		if r.Node == rootID {
+			t.noteClocks(r)
+		}
 		t.opendir(r)
 	case fuse.Readdir, fuse.ReaddirPlus:
 		t.readdir(r)
