@@ -30,7 +30,7 @@ func (s *Space) openLeveller(local *api.Server) {
 			if image.SharesMemory(int(pid)) {
 				return errors.New("it uses shared memory, which would be slow across nodes")
 			}
-			return s.rexec.Move(ctx, pid, to, api.Peer{})
+			return s.rexec.Level(ctx, pid, to)
 		},
 		Log: s.log,
 	})

@@ -27,7 +27,7 @@ printf '# mine\r\n/srv/job\r\n/srv/suid\r\n/srv/script\r\ngcc\r\nbin/wrong\r\n' 
 		`printf 'all: 0 00 000 0000 1 2\n0 00 000 0000 1 2:\n\t@./job $@\n' >jobs; make -kj4 -f jobs 2>&1 | sed 's/ /\t/' | sort -k2`,
 	}
 	if _, err := exec.LookPath("parallel"); err == nil {
-		spread = append(spread, `HOME=/srv parallel -k -j4 ./job ::: 0 1 0 2 0 3 0 4; echo $?`)
+		spread = append(spread, `HOME=/srv parallel -u -j4 ./job ::: 0 1 0 2 0 3 0 4 | sort -k2n; echo ${PIPESTATUS[0]}`)
 	} else {
 		t.Log("not tried with GNU parallel: install the package parallel")
 	}

@@ -136,9 +136,11 @@ func isFile(f *openFile) bool {
 }
 
 func describeFile(s *Snapshot, f *openFile) (err error) {
-	output := f.fd > 0 && f.asStream(errors.ErrUnsupported) == nil
+	output := f.fd > 0 && !s.seekable && f.asStream(errors.ErrUnsupported) == nil
 	if pid := s.others.sharer(f); pid != 0 && output {
 		return nil
+	} else if pid != 0 && f.Flags&unix.O_PATH == 0 && s.seekable {
+		return s.serveSeekable(f, pid)
 	} else if pid != 0 && f.Flags&unix.O_PATH == 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
 		why := fmt.Errorf("the file offset is shared with process %d", pid)
 		if f.stat.Mode&unix.S_IFMT == unix.S_IFDIR {

@@ -24,7 +24,7 @@ func (s *Snapshot) NeedFiles() error {
 			return fmt.Errorf("%s: nodes that append to one file may lose lines", f)
 		case f.Kind == "file":
 			s.Inodes[f.Inode-1].Watched = true
-		case f.Kind == kindServed && f.fd > 0: // an output that its parent reads later, as GNU parallel does
+		case f.Kind == kindServed && f.fd > 0: // an output to which its parent appends, too
 		case !slices.Contains([]string{KindStream, KindTerminal, "pipe", "device"}, f.Kind):
 			return fmt.Errorf("%s is local to this node", f)
 		}

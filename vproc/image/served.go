@@ -46,6 +46,16 @@ func (s *Snapshot) serve(f *openFile, stream bool, why error) (err error) {
 	return err
 }
 
+// serveSeekable describes a file whose offset another process shares. The kernel does not pass lseek(2) to FUSE, so
+// the file can be both served and seekable only if its offset does not decide where the data goes.
+func (s *Snapshot) serveSeekable(f *openFile, sharer int) error {
+	why := fmt.Errorf("the file offset is shared with process %d", sharer)
+	if f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0 {
+		return why
+	}
+	return s.serve(f, false, why)
+}
+
 // takeServed describes one that is served already, without a look at it: see package served.
 func (s *Snapshot) takeServed(f *openFile) error {
 	if err := sharedWith(s.others.sharer(f)); err != nil {

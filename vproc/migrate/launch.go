@@ -24,11 +24,18 @@ func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names
 		return errno.New(errno.Permission, "", 0, "it was explicitly started on or migrated to this node")
 	}
 	m := &source{interrupted: told}
+	m.Levelled = true
 	m.MigrateProcess = api.MigrateProcess{PID: pid, To: to, Memory: api.MemoryFull}
 	for _, name := range names {
 		m.Names = append(m.Names, []byte(name))
 	}
 	return co.attempt(ctx, m)
+}
+
+// Level migrates a running process for load levelling. Unlike Move, it refuses to change the type of an open file.
+func (co *Coordinator) Level(ctx context.Context, pid id.PID, to id.Node) error {
+	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Levelled: true}
+	return co.migrate(ctx, &source{order: order})
 }
 
 // checkLaunch fails unless a program migrated by Launch will see the same files on the target. The check is strict

@@ -163,8 +163,8 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
-	s, err := image.Take(m.p, m.survey, m.Filters,
-		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set, Job: m.tree})
+	s, err := image.Take(m.p, m.survey, m.Filters, image.Leaving{Streams: streams, Keeper: m.files,
+		Precopy: m.pre.Precopy, Set: set, Job: m.tree, Seekable: m.Levelled})
 	if err != nil {
 		return err
 	}

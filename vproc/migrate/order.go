@@ -35,6 +35,7 @@ type order struct {
 	Guest     bool         // this node is not the process's home
 	NoPrecopy bool         `json:"Whole"`
 	Names     [][]byte     // see Launch; otherwise nil
+	Levelled  bool         // load levelling has requested the migration
 	Token     [protocol.TokenSize]byte
 	Inode     uint64  // inode of the process's pidfd
 	Filters   int     // number of seccomp filters that is normal in the process space

@@ -77,7 +77,10 @@ func Serve(fd int, conn io.ReadWriter) {
 func (q question) reply(fd int, data []byte, c *Conn) []byte {
 	var result []byte
 	var err error
-	if c == nil || q.repeatable(fd) {
+	if q.Op == opWrite && appends(fd) { // other processes may share the offset, which pwrite(2) would not advance
+		q.Offset = -1
+	}
+	if c == nil || q.repeatable() {
 		result, err = q.carryOut(fd, data)
 	} else {
 		result, err = c.executeOnce(q, fd)
@@ -90,15 +93,16 @@ func (q question) reply(fd int, data []byte, c *Conn) []byte {
 }
 
 // repeatable reports whether executing a request twice has the same result as executing it once.
-func (q question) repeatable(fd int) bool {
-	switch q.Op {
-	case opRead:
+func (q question) repeatable() bool {
+	if q.Op == opRead || q.Op == opWrite {
 		return q.Offset >= 0
-	case opWrite:
-		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
-		return q.Offset >= 0 && err == nil && flags&unix.O_APPEND == 0
 	}
 	return q.Op != opSync // fsync(2) reports an error only once
+}
+
+func appends(fd int) bool {
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	return err == nil && flags&unix.O_APPEND != 0
 }
 
 // carryOut returns what was read, written or found.
