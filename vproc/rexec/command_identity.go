@@ -77,7 +77,7 @@ func (c *command) create(ctx context.Context, spec *proc.Spec, program *os.File)
 		c.cancelJournal()
 	}
 	files := c.io.Child[:3:3]
-	if c.io.Term != nil && spec.Place.Session != spec.Place.PID { // stderr may be redirected
+	if c.io.Term != nil { // stderr may be redirected
 		files = append(files, files[0])
 	}
 	return c.runner.c.Places.Create(ctx, spec, c.family, files)
@@ -114,13 +114,36 @@ func (c *command) deliverSignal(info *sys.Siginfo) {
 		c.signal(info.Signal)
 	case job && info.Signal == unix.SIGWINCH && c.inForeground(): // resizing the terminal sent it
 	case job && c.runner.procs.represents(c):
-		c.runner.callers.signalJob(c, info.Signal)
+		if !c.signalOwnJob(info) {
+			c.runner.callers.signalJob(c, info.Signal)
+		}
 	case job, c.migrated.Load() != nil: // another command delivers it to the group
 	case info.Code < 0 && info.Code != siTKill:
 		c.queueSignal(info)
 	default:
 		c.p.sendAsOnce(c.journal.ForFrame(), info)
 	}
+}
+
+// signalOwnJob delivers the signal of a terminal key if the command has given its terminal to another process group,
+// as a shell does, and reports whether it has. The caller's terminal still has the command's group in the foreground.
+func (c *command) signalOwnJob(info *sys.Siginfo) bool {
+	f := c.io.Terminal()
+	if f == nil || info.Code != sys.CodeKernel || c.io.User.Displaced() ||
+		info.Signal != unix.SIGINT && info.Signal != unix.SIGQUIT && info.Signal != unix.SIGTSTP {
+		return false
+	}
+	group, err := pty.ForegroundGroup(f)
+	if err != nil || group <= 0 || group == int(c.identity.Group) || group == int(c.identity.Session) {
+		return false
+	}
+	// Unlike kill(2), TIOCSIG sends the signal as the kernel, so surrogates in the group pass it on to their jobs.
+	_ = sys.Control(f, func(fd int) error { // fails only after a hangup
+		_, err := c.journal.ForFrame()(sys.Identity{Self: true},
+			sys.Call{Nr: unix.SYS_IOCTL, Args: [6]uint64{uint64(fd), unix.TIOCSIG, uint64(info.Signal)}})
+		return err
+	})
+	return true
 }
 
 // inForeground reports whether a placed command's process group is in the foreground of its terminal.

@@ -72,6 +72,27 @@ func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node
 				child.Pid, socket.ErrBusy)
 		}
 	}
+	return c.checkOrphans(set)
+}
+
+// checkOrphans fails if the command leads a session with a terminal, and an orphan in the foreground would stay
+// behind. The kernel would take the leader's departure for its exit, and send the orphan SIGHUP.
+func (c *command) checkOrphans(set *image.Set) error {
+	leader := c.identity.PID
+	if c.io.Terminal() == nil {
+		return nil
+	}
+	own, _ := proc.RelativesOf(leader)
+	if own.Session != leader || own.Terminal == 0 {
+		return nil
+	}
+	for _, pid := range proc.Children(1) {
+		if r, _ := proc.RelativesOf(pid); pid != leader && r.Group == own.Foreground && r.State != 'Z' &&
+			!set.Has(int(pid)) && !c.runner.c.Places.Stands(pid) {
+			return fmt.Errorf("process %d of its session would stay behind and get SIGHUP; use migrate -t, or %w",
+				pid, socket.ErrBusy)
+		}
+	}
 	return nil
 }
 

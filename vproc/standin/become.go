@@ -130,9 +130,6 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File) error {
 	if s.Path == proc.DescriptorPath(trampoline.FD) {
 		needed = append(needed, sh.order(sys.Needed, unix.SYS_DUP3, programFD, trampoline.FD, 0))
 	}
-	if s.Session && s.Place.Session == p.pid {
-		needed = append(needed, sh.order(sys.Needed, unix.SYS_IOCTL, 0, unix.TIOCSCTTY, 0))
-	}
 	sh.order(0, unix.SYS_UMASK, uint64(s.Umask))
 	needed = append(needed, sh.order(sys.Needed, unix.SYS_SETPRIORITY, unix.PRIO_PROCESS, 0, uint64(int64(s.Nice))))
 	m.limits(sh, s)

@@ -49,6 +49,9 @@ func (m *Maker) settleAll(ctx context.Context, s *proc.Spec, f Family, terminal 
 		_, _ = m.settle(ctx, &ancestor, terminal) // else it cannot follow
 	}
 	p, err := m.settle(ctx, s, terminal)
+	if err == nil && s.Session && s.Place.Session == p.pid {
+		err = m.giveTerminal(p, terminal)
+	}
 	for _, c := range f.Children {
 		if err == nil {
 			err = m.ensureMirror(c, p)

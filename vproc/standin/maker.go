@@ -219,8 +219,6 @@ func (m *Maker) refuses(s *proc.Spec, family Family, files []*os.File) error {
 		return unplaceable("no PID was requested")
 	case len(files) != 3 && (len(files) != 4 || !s.Session):
 		return unplaceable("%d files, needs 3", len(files))
-	case len(files) == 4 && s.Place.Session == s.Place.PID:
-		return unplaceable("it is a session leader, but none of its files is a terminal")
 	case len(sys.Hollow()) == 0 || family.Program == nil:
 		return unplaceable("placeholder processes are not supported on this machine")
 	case slices.ContainsFunc(append(s.Place.Kin(), s.Place.PID), ofNoNode):

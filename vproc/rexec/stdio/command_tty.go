@@ -91,8 +91,9 @@ func (c *CommandIO) sendModes() {
 	if err != nil || c.User.Displaced() {
 		return
 	}
-	if m.Lflag&unix.EXTPROC == 0 {
+	if m.Lflag&unix.EXTPROC == 0 { // a migrated shell has restored the modes of its first terminal
 		m.Lflag |= unix.EXTPROC
+		m.Oflag &^= unix.OPOST
 		_ = pty.SetModes(t.Master, m)
 	}
 	c.Write(protocol.Frame(protocol.KindTTYModes, protocol.AppendTerm(nil, protocol.TermOf(m))...))
