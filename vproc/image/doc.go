@@ -17,6 +17,7 @@
 //	precopy.go      memory sent before the process is frozen
 //	postcopy.go     memory that may arrive after the process continues
 //	set.go          resources shared by several processes
+//	template.go     pages that several processes share since fork(2); sharing.go finds them
 //	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
 //	vdsocopy.go     the vDSO of another kernel
 //	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files

@@ -121,6 +121,7 @@ type Process struct {
 	Keyring          Keyring                `protobuf:"varint,74,opt,name=keyring,proto3,enum=ssi.image.Keyring" json:"keyring,omitempty"`
 	FutureLocks      uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                // from version 5 on: flags of mlockall(2)
 	RemovedDirectory uint32                 `protobuf:"varint,76,opt,name=removed_directory,json=removedDirectory,proto3" json:"removed_directory,omitempty"` // from version 5 on: the inode of its working directory, if that has been removed
+	Template         *Template              `protobuf:"bytes,90,opt,name=template,proto3" json:"template,omitempty"`                                          // see template.go
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -463,6 +464,82 @@ func (x *Process) GetRemovedDirectory() uint32 {
 	return 0
 }
 
+func (x *Process) GetTemplate() *Template {
+	if x != nil {
+		return x.Template
+	}
+	return nil
+}
+
+// Template is memory from which the tasks for the members of a set are forked.
+type Template struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // random; it is at the start
+	Start         uint64                 `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           uint64                 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	Areas         []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"` // only in the first member
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Template) Reset() {
+	*x = Template{}
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Template) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Template) ProtoMessage() {}
+
+func (x *Template) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Template.ProtoReflect.Descriptor instead.
+func (*Template) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Template) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Template) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *Template) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *Template) GetAreas() []*Area {
+	if x != nil {
+		return x.Areas
+	}
+	return nil
+}
+
 // Policy is a NUMA policy.
 type Policy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -474,7 +551,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -486,7 +563,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -499,7 +576,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Policy) GetMode() uint32 {
@@ -530,7 +607,7 @@ type Child struct {
 
 func (x *Child) Reset() {
 	*x = Child{}
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +619,7 @@ func (x *Child) String() string {
 func (*Child) ProtoMessage() {}
 
 func (x *Child) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +632,7 @@ func (x *Child) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Child.ProtoReflect.Descriptor instead.
 func (*Child) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Child) GetPid() int32 {
@@ -616,7 +693,7 @@ type Pty struct {
 
 func (x *Pty) Reset() {
 	*x = Pty{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +705,7 @@ func (x *Pty) String() string {
 func (*Pty) ProtoMessage() {}
 
 func (x *Pty) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +718,7 @@ func (x *Pty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pty.ProtoReflect.Descriptor instead.
 func (*Pty) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Pty) GetNumber() uint32 {
@@ -758,7 +835,7 @@ type Machine struct {
 
 func (x *Machine) Reset() {
 	*x = Machine{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +847,7 @@ func (x *Machine) String() string {
 func (*Machine) ProtoMessage() {}
 
 func (x *Machine) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +860,7 @@ func (x *Machine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Machine.ProtoReflect.Descriptor instead.
 func (*Machine) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Machine) GetKernel() string {
@@ -846,7 +923,7 @@ type XsaveLayout struct {
 
 func (x *XsaveLayout) Reset() {
 	*x = XsaveLayout{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +935,7 @@ func (x *XsaveLayout) String() string {
 func (*XsaveLayout) ProtoMessage() {}
 
 func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +948,7 @@ func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveLayout.ProtoReflect.Descriptor instead.
 func (*XsaveLayout) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *XsaveLayout) GetSize() uint32 {
@@ -899,7 +976,7 @@ type XsaveComponent struct {
 
 func (x *XsaveComponent) Reset() {
 	*x = XsaveComponent{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +988,7 @@ func (x *XsaveComponent) String() string {
 func (*XsaveComponent) ProtoMessage() {}
 
 func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +1001,7 @@ func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveComponent.ProtoReflect.Descriptor instead.
 func (*XsaveComponent) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *XsaveComponent) GetNumber() uint32 {
@@ -978,7 +1055,7 @@ type Thread struct {
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -990,7 +1067,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1080,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -1175,7 +1252,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1264,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1277,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -1268,13 +1345,15 @@ type Area struct {
 	Key           uint32                 `protobuf:"varint,13,opt,name=key,proto3" json:"key,omitempty"`            // its protection key
 	Policy        *Policy                `protobuf:"bytes,14,opt,name=policy,proto3" json:"policy,omitempty"`
 	LockedAs      *int32                 `protobuf:"varint,15,opt,name=locked_as,json=lockedAs,proto3,oneof" json:"locked_as,omitempty"` // one for its open file description, if that has locks
+	Inherited     []uint64               `protobuf:"varint,20,rep,packed,name=inherited,proto3" json:"inherited,omitempty"`              // starts and ends of the pages that the Template has
+	InTemplate    uint64                 `protobuf:"varint,21,opt,name=in_template,json=inTemplate,proto3" json:"in_template,omitempty"` // the address there that corresponds to start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1365,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1378,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -1400,6 +1479,20 @@ func (x *Area) GetLockedAs() int32 {
 	return 0
 }
 
+func (x *Area) GetInherited() []uint64 {
+	if x != nil {
+		return x.Inherited
+	}
+	return nil
+}
+
+func (x *Area) GetInTemplate() uint64 {
+	if x != nil {
+		return x.InTemplate
+	}
+	return 0
+}
+
 // Timer is one of timer_create(2).
 type Timer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1413,7 +1506,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +1518,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +1531,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1473,7 +1566,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xcd\x0e\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xfe\x0e\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1522,7 +1615,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"login_user\x18I \x01(\rH\x00R\tloginUser\x88\x01\x01\x12,\n" +
 	"\akeyring\x18J \x01(\x0e2\x12.ssi.image.KeyringR\akeyring\x12!\n" +
 	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12+\n" +
-	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x1a:\n" +
+	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x12/\n" +
+	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1538,7 +1632,12 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eHugePagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\r\n" +
-	"\v_login_user\"2\n" +
+	"\v_login_user\"m\n" +
+	"\bTemplate\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x04R\x03end\x12%\n" +
+	"\x05areas\x18\x04 \x03(\v2\x0f.ssi.image.AreaR\x05areas\"2\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x14\n" +
 	"\x05nodes\x18\x02 \x01(\fR\x05nodes\"\x89\x01\n" +
@@ -1631,7 +1730,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\x80\x03\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xbf\x03\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1646,7 +1745,10 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x04lock\x18\f \x01(\v2\x0f.ssi.image.LockR\x04lock\x12\x10\n" +
 	"\x03key\x18\r \x01(\rR\x03key\x12)\n" +
 	"\x06policy\x18\x0e \x01(\v2\x11.ssi.image.PolicyR\x06policy\x12 \n" +
-	"\tlocked_as\x18\x0f \x01(\x05H\x00R\blockedAs\x88\x01\x01B\f\n" +
+	"\tlocked_as\x18\x0f \x01(\x05H\x00R\blockedAs\x88\x01\x01\x12\x1c\n" +
+	"\tinherited\x18\x14 \x03(\x04R\tinherited\x12\x1f\n" +
+	"\vin_template\x18\x15 \x01(\x04R\n" +
+	"inTemplateB\f\n" +
 	"\n" +
 	"_locked_asJ\x04\b\n" +
 	"\x10\v\"]\n" +
@@ -1673,60 +1775,63 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 }
 
 var file_vproc_image_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_vproc_image_image_proto_goTypes = []any{
 	(Keyring)(0),           // 0: ssi.image.Keyring
 	(*Process)(nil),        // 1: ssi.image.Process
-	(*Policy)(nil),         // 2: ssi.image.Policy
-	(*Child)(nil),          // 3: ssi.image.Child
-	(*Pty)(nil),            // 4: ssi.image.Pty
-	(*Machine)(nil),        // 5: ssi.image.Machine
-	(*XsaveLayout)(nil),    // 6: ssi.image.XsaveLayout
-	(*XsaveComponent)(nil), // 7: ssi.image.XsaveComponent
-	(*Thread)(nil),         // 8: ssi.image.Thread
-	(*Credentials)(nil),    // 9: ssi.image.Credentials
-	(*Area)(nil),           // 10: ssi.image.Area
-	(*Timer)(nil),          // 11: ssi.image.Timer
-	nil,                    // 12: ssi.image.Process.ActionsEntry
-	nil,                    // 13: ssi.image.Process.TunablesEntry
-	nil,                    // 14: ssi.image.Process.SettingsEntry
-	nil,                    // 15: ssi.image.Process.ControlsEntry
-	nil,                    // 16: ssi.image.Process.HugePagesEntry
-	nil,                    // 17: ssi.image.Thread.SettingsEntry
-	nil,                    // 18: ssi.image.Thread.ModesEntry
-	(*Inode)(nil),          // 19: ssi.image.Inode
-	(*File)(nil),           // 20: ssi.image.File
-	(*Lock)(nil),           // 21: ssi.image.Lock
+	(*Template)(nil),       // 2: ssi.image.Template
+	(*Policy)(nil),         // 3: ssi.image.Policy
+	(*Child)(nil),          // 4: ssi.image.Child
+	(*Pty)(nil),            // 5: ssi.image.Pty
+	(*Machine)(nil),        // 6: ssi.image.Machine
+	(*XsaveLayout)(nil),    // 7: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil), // 8: ssi.image.XsaveComponent
+	(*Thread)(nil),         // 9: ssi.image.Thread
+	(*Credentials)(nil),    // 10: ssi.image.Credentials
+	(*Area)(nil),           // 11: ssi.image.Area
+	(*Timer)(nil),          // 12: ssi.image.Timer
+	nil,                    // 13: ssi.image.Process.ActionsEntry
+	nil,                    // 14: ssi.image.Process.TunablesEntry
+	nil,                    // 15: ssi.image.Process.SettingsEntry
+	nil,                    // 16: ssi.image.Process.ControlsEntry
+	nil,                    // 17: ssi.image.Process.HugePagesEntry
+	nil,                    // 18: ssi.image.Thread.SettingsEntry
+	nil,                    // 19: ssi.image.Thread.ModesEntry
+	(*Inode)(nil),          // 20: ssi.image.Inode
+	(*File)(nil),           // 21: ssi.image.File
+	(*Lock)(nil),           // 22: ssi.image.Lock
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
-	5,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	8,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	9,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	10, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	19, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	20, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	12, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	11, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	13, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	14, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
-	3,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	15, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	16, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
-	3,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
-	4,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
+	6,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
+	9,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	10, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	11, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	20, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	21, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	13, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	12, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	14, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	15, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	4,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
+	16, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	17, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	4,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
+	5,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
-	6,  // 16: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	7,  // 17: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	17, // 18: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	2,  // 19: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	18, // 20: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	21, // 21: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	2,  // 22: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	2,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
+	11, // 17: ssi.image.Template.areas:type_name -> ssi.image.Area
+	7,  // 18: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	8,  // 19: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	18, // 20: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	3,  // 21: ssi.image.Thread.policy:type_name -> ssi.image.Policy
+	19, // 22: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	22, // 23: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	3,  // 24: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1736,15 +1841,15 @@ func file_vproc_image_image_proto_init() {
 	}
 	file_vproc_image_files_proto_init()
 	file_vproc_image_image_proto_msgTypes[0].OneofWrappers = []any{}
-	file_vproc_image_image_proto_msgTypes[2].OneofWrappers = []any{}
-	file_vproc_image_image_proto_msgTypes[9].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[3].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -205,6 +205,9 @@ func (r *Restorer) tellLacks() error {
 	if r.puller != nil {
 		lacks = append(lacks, Pulls)
 	}
+	if r.inherits {
+		lacks = append(lacks, inherits)
+	}
 	return r.move.Lacks(lacks)
 }
 

@@ -27,6 +27,7 @@
 //	job.go, job_*.go                         a group that leaves no surrogates, and that the target adopts
 //	early.go                                 creating the task on the target before the freeze
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
+//	template.go                              pages that the members of a group share since fork(2)
 //	recover.go, recover_target.go            finishing a migration after a crash of rexecd
 //	group_commit.go                          finishing the commit of a group after such a crash
 //	pending.go                               waiting for the previous migration of a process

@@ -79,6 +79,9 @@ type GuestProcess interface {
 	// Create makes an idle root process with the right identity and standard streams. It calls restore with that
 	// process frozen, on the thread that traces it.
 	Create(dump *image.Process, restore func(*inject.Process) error) error
+	// UseTemplate makes Create and CreateJob fork the tasks of the process and its relatives from a template, if
+	// possible. release must be called when all members of the group have their tasks, or never will.
+	UseTemplate(t *image.Spooled) (release func())
 	// AdoptChildren watches the children that are already here, and ends the mirrors of those that have exited.
 	AdoptChildren(children []*image.Child)
 	// StoreCommand stores the command for the next rexecd. Otherwise Serve does that.

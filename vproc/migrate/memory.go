@@ -49,14 +49,17 @@ func (r *rates) record(to id.Node, size int64, began time.Time) {
 }
 
 // fitsFreeze reports whether size bytes can be sent within maxFreezeTime.
-func (r *rates) fitsFreeze(to id.Node, size int64) bool {
+func (r *rates) fitsFreeze(to id.Node, size int64) bool { return size <= r.within(to, maxFreezeTime) }
+
+// within returns the bytes that can be sent in a given time.
+func (r *rates) within(to id.Node, limit time.Duration) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	rate, known := r.to[to]
 	if !known {
 		rate = defaultRate
 	}
-	return float64(size) <= rate*maxFreezeTime.Seconds()
+	return int64(rate * limit.Seconds())
 }
 
 // memory is the state of a source's memory transfer.
@@ -65,6 +68,9 @@ type memory struct {
 	pre        precopy
 	pageServer *postcopy.Loan // nil without post-copy
 	committed  bool           // the target now depends on pageServer
+
+	sharing      *image.Sharing // that of the group; may be nil
+	templateSize int64          // bytes of the template, if it was sent with this process
 
 	postcopyLikely bool   // see expectsPostcopy
 	releaseHolder  func() // see postcopy.Service.PrepareLoan; may be nil

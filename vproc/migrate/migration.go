@@ -177,6 +177,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 
 // restore is step 4. It sends the snapshots and waits until the target has a frozen copy of each process.
 func (g group) restore(eng *Engine, requests []*protocol.Request) error {
+	g.findSharing()
 	for i, m := range g {
 		if err := m.send(eng, requests[i]); err != nil {
 			g[:i].discardCopies()

@@ -101,6 +101,7 @@ func (m *source) send(eng *Engine, req *protocol.Request) error {
 		err = m.open(opening, s.Process)
 	}
 	if err == nil {
+		m.sharing.Apply(s)
 		err = m.postpone(s)
 	}
 	if err != nil {
@@ -110,7 +111,8 @@ func (m *source) send(eng *Engine, req *protocol.Request) error {
 	if err != nil {
 		return err
 	}
-	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size+m.result.Ahead
+	s.OmitInherited(lacks)
+	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size+m.result.Ahead+m.templateSize
 	for _, n := range lacks {
 		if n-1 < uint32(len(s.Inodes)) && !s.Inodes[n-1].Unlinked {
 			m.result.Bytes += s.Inodes[n-1].Size
@@ -124,6 +126,9 @@ func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
 	for again := false; ; again = true {
 		w, err := m.writeHead(s.Process)
 		k, data, err := m.next(err)
+		if k == frameNeedTemplate && m.sharing != nil {
+			k, data, err = m.next(m.sendTemplate())
+		}
 		inodes := make([]uint32, len(data)/4)
 		switch wire.Decode(data, inodes); {
 		case err != nil || k == frameNeedInodes:

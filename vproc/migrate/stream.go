@@ -12,7 +12,8 @@ const (
 	// [frameNeedInodes], the rest of the image, [frameReady], frameCommit or frameAbort, and [frameRunning]. Brackets
 	// mark the target's replies; KindError can replace any of them. After [frameReady] there is also a KindInfo for
 	// each signal that arrived since the dump. With pre-copy, a provisional image comes first, answered by
-	// [frameNeedInodes] and [frameStaged].
+	// [frameNeedInodes] and [frameStaged]. If the head offers a template, [frameNeedTemplate] and the template's pages
+	// may precede [frameNeedInodes].
 	//
 	// A direct stream may begin with streamHeader and protocol.Request with flagEarly, an outline and [frameCreated].
 	// If the target has created the task, frameKeep and the head of the image follow, or frameRestart. Otherwise, and
@@ -26,6 +27,7 @@ const (
 const (
 	frameNeedInodes   = protocol.KindCredit // the numbers of inodes, 4 bytes each
 	frameMissingFiles = protocol.KindWanted // replaces frameNeedInodes: serve these inodes and resend the head
+	frameNeedTemplate = protocol.KindStdin
 	frameCreated      = protocol.KindClosed // 1 if the early task exists, else 0
 	frameKeep         = protocol.KindSignal
 	frameRestart      = protocol.KindExit

@@ -154,6 +154,11 @@ func (t *target) restore(outline *image.Process) error {
 	}
 	t.awaitEarlierGroup(in.Process.Set)
 	defer t.join(in.Process.Set)()
+	release, err := t.receiveTemplate(in.Process)
+	if err != nil {
+		return err
+	}
+	defer release()
 	switch {
 	case in.Process.InJob() != t.request.Adopted, t.request.Adopted && t.group == nil:
 		return resume.ErrFrame

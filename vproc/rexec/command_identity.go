@@ -39,6 +39,8 @@ type Places interface {
 	// CreateJob creates the placeholders from which Create makes the members of a job. EndJob must follow.
 	CreateJob(ctx context.Context, members []standin.Member) error
 	EndJob(members []standin.Member)
+	// Unload removes a template from the placeholders that still have it.
+	Unload(t *standin.Template)
 	// Reserve holds an ID with a placeholder until Unreserve. YieldReserved is like Yield for that placeholder.
 	Reserve(ctx context.Context, pid int32) error
 	// ReserveID is like Reserve, but no process has the ID as its PID.

@@ -26,10 +26,11 @@ import (
 // incoming implements migrate.Incoming.
 type incoming struct {
 	*command
-	intermediate *intermediate // the intermediate surrogate that the process is restored into, or nil
-	idle         string        // on the home node, the path of the setuid idle program
-	borrowed     bool          // the task existed before the migration; see intermediateTable.borrow
-	caught       [][]byte      // on the home node, see migrationState.signals
+	intermediate *intermediate     // the intermediate surrogate that the process is restored into, or nil
+	idle         string            // on the home node, the path of the setuid idle program
+	borrowed     bool              // the task existed before the migration; see intermediateTable.borrow
+	template     *standin.Template // see UseTemplate; may be nil
+	caught       [][]byte          // on the home node, see migrationState.signals
 }
 
 func (in *incoming) Decide(committed bool) { in.decide(committed) }
@@ -49,6 +50,7 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	if in.family = familyOf(dump); in.req.Adopted {
 		in.family = standin.Family{Job: true}
 	}
+	in.family.Template, in.family.Inherits = in.template, dump.Inherits()
 	if f := in.reserveInherited(); f != nil {
 		return f
 	}
@@ -86,6 +88,11 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 		}
 		return restore(p)
 	})
+}
+
+func (in *incoming) UseTemplate(t *image.Spooled) (release func()) {
+	in.template = &standin.Template{Start: t.Start, Size: t.End - t.Start, Calls: t.Calls(), Fill: t.Fill}
+	return func() { in.runner.c.Places.Unload(in.template) }
 }
 
 func (in *incoming) StoreCommand() { in.startJournal() }

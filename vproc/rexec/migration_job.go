@@ -44,7 +44,8 @@ func (in *incoming) CreateJob(tree []*image.Child, terminals map[int32]image.Con
 	runner := in.runner
 	members := make([]standin.Member, len(tree))
 	for i, c := range tree {
-		members[i] = standin.Member{PID: c.Pid, Parent: c.Parent, Group: c.Group, Session: c.Session}
+		members[i] = standin.Member{PID: c.Pid, Parent: c.Parent, Group: c.Group, Session: c.Session,
+			Template: in.template}
 		if t, has := terminals[c.Pid]; has {
 			members[i].Terminal = &standin.Terminal{FD: t.Slave, Foreground: t.Foreground}
 		}

@@ -51,6 +51,10 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 	if !family.Job { // on its home node, a member may already have received signals
 		sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
 	}
+	pauses := family.Inherits && p.template != nil
+	if pauses {
+		sh.order(0, unix.SYS_PAUSE) // never returns, because there are no signal handlers
+	}
 	exec := sh.order(0, unix.SYS_EXECVEAT, programFD, sh.text(""), sh.texts(s.Argv), sh.texts(s.Env),
 		unix.AT_EMPTY_PATH)
 	// The status pipe has no reader if the daemon has crashed.
@@ -70,8 +74,13 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 		return nil, err
 	}
 	m.arena.Release()
-	switch err = readStatus(r); {
-	case errors.Is(err, io.EOF):
+	if pauses {
+		err = awaitPause(p)
+	} else {
+		err = readStatus(r)
+	}
+	switch {
+	case errors.Is(err, io.EOF), pauses && err == nil:
 		return pidfd, nil
 	case err == nil:
 		_, e, _ := m.arena.Result(exec)

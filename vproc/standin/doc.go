@@ -27,9 +27,11 @@
 // A job that this node adopts is built from placeholders as a whole (job.go). Maker.ReserveID holds an ID that an
 // adopted process uses on another node.
 //
+// Processes that share pages since fork(2) are made from placeholders that have inherited these pages (template.go).
+//
 // One goroutine reads reports and one terminates unused placeholders; Close waits for both. Maker.mu is held while
-// placeholders execute a few batches of requests, each limited to orderTime. ended.mu is a leaf lock, so reporting an
-// exit never blocks.
+// placeholders execute a few batches of requests, each limited to orderTime, and while a template is filled. ended.mu
+// is a leaf lock, so reporting an exit never blocks.
 //
 // Creation fails if the command does not fit in the arena (sys.ArenaSize) or the number of placeholders would exceed
 // maxStandIns.

@@ -24,6 +24,11 @@ type Family struct {
 	// Program is the file that the process executes, in the root directory. It must be in memory, because the Maker
 	// waits for the execution. It stays open as trampoline.FD if Spec.Path names that descriptor.
 	Program *os.File
+	// Template, if not nil, is inherited by the new placeholders of the process, its siblings and its children.
+	Template *Template
+	// Inherits means that the process is about to be restored from a template. If its placeholder has one, it only
+	// pauses instead of executing Program.
+	Inherits bool
 	// Undo, if not nil, gives the process its SEM_UNDO adjustments just before it executes its program.
 	Undo func(sys.Semop) error
 	// BeforeExec, if not nil, is called when only the execution of the program remains, with the pidfd that Create
@@ -46,9 +51,12 @@ func (m *Maker) settleAll(ctx context.Context, s *proc.Spec, f Family, terminal 
 		}
 		ancestor := *s
 		ancestor.Place = place
-		_, _ = m.settle(ctx, &ancestor, terminal) // else it cannot follow
+		_, _ = m.settle(ctx, &ancestor, terminal, nil) // else it cannot follow
 	}
-	p, err := m.settle(ctx, s, terminal)
+	p, err := m.settle(ctx, s, terminal, f.Template)
+	if err == nil {
+		m.load(p, f.Template) // if a surrogate has forked it
+	}
 	if err == nil && s.Session && s.Place.Session == p.pid {
 		err = m.giveTerminal(p, terminal)
 	}
@@ -163,6 +171,7 @@ func (m *Maker) Mirror(parent, pid int32, ws unix.WaitStatus) error {
 		return err
 	}
 	if ws.Stopped() {
+		m.unload(s) // which it cannot do while it is stopped
 		return send(unix.SIGSTOP)
 	}
 	defer m.end(s) // if it does not by itself

@@ -49,7 +49,7 @@ func TestNotTraceable(t *testing.T) {
 	s := shell(home(40001, 40001), "echo up; read x")
 	s.UID, s.GID, s.Dir = user.UID, user.GID, "/"
 	k.m.mu.Lock()
-	p, err := k.m.settle(t.Context(), s, null)
+	p, err := k.m.settle(t.Context(), s, null, nil)
 	if err == nil {
 		err = k.m.prepare(p, s, []*os.File{null, null, null, null, null})
 	}

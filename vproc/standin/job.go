@@ -30,6 +30,9 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	if err = b.start(ctx); err != nil {
 		return err
 	}
+	if len(members) > 0 {
+		m.load(b.tasks[seed], members[0].Template)
+	}
 	for _, s := range steps {
 		if err := b.do(s); err != nil {
 			for _, task := range b.tasks {
@@ -145,7 +148,8 @@ func (m *Maker) forkHelper(by *standin, flags uint64, exit unix.Signal) (*standi
 		_ = unix.Kill(int(pid), unix.SIGKILL)
 		return nil, unplaceable("process %d: %w", pid, err)
 	}
-	s := &standin{pid: int32(pid), parent: by.pid, group: by.group, session: by.session, pidfd: pidfd, tty: by.tty}
+	s := &standin{pid: int32(pid), parent: by.pid, group: by.group, session: by.session, pidfd: pidfd, tty: by.tty,
+		template: by.template}
 	if flags&unix.CLONE_PARENT != 0 {
 		s.parent = by.parent
 	}

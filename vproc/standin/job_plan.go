@@ -9,6 +9,7 @@ import (
 type Member struct {
 	PID, Parent, Group, Session int32
 	Terminal                    *Terminal // only for the leader of a session
+	Template                    *Template // the same for all members; may be nil
 }
 
 // Terminal is the controlling terminal of a session.

@@ -75,11 +75,12 @@ type Config struct {
 type standin struct {
 	pid, parent, group, session int32 // parent 1: PID 1
 	pidfd                       int
-	tty                         int  // which terminal of its session it has; 0: none
-	mirror                      bool // see Family
-	successor                   bool // of the leader of its session: see succeed
-	member                      bool // see CreateJob
-	reserved                    bool // see Reserve
+	tty                         int       // which terminal of its session it has; 0: none
+	mirror                      bool      // see Family
+	successor                   bool      // of the leader of its session: see succeed
+	member                      bool      // see CreateJob
+	reserved                    bool      // see Reserve
+	template                    *Template // the one in its memory, or nil
 }
 
 // Maker makes processes that have a place, and the stand-ins that they need.

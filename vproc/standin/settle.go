@@ -15,8 +15,8 @@ import (
 )
 
 // settle makes what the process of s needs, and itself, as stand-ins; or finds the
-// one that holds its number.
-func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File) (*standin, error) {
+// one that holds its number. It loads t, which may be nil, into the placeholder that forks the process.
+func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File, t *Template) (*standin, error) {
 	if err := m.ensureRoot(ctx); err != nil {
 		return nil, err
 	}
@@ -29,6 +29,7 @@ func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File) (*s
 		if err != nil {
 			return nil, err
 		}
+		m.load(parent, t)
 		return m.ensure(p.PID, parent, wish{group: p.PID, session: p.PID, parent: p.Parent})
 	}
 	if p.ParentSession != p.Session {
@@ -50,6 +51,7 @@ func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File) (*s
 	if p.Parent <= 1 {
 		parent = leader // only makes it
 	}
+	m.load(parent, t)
 	for try := 1; ; try++ {
 		if err := m.ensureGroup(p, leader, parent); err != nil {
 			return nil, err
@@ -222,7 +224,7 @@ func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 	case e != 0:
 		return nil, unplaceable("process %d: %w", pid, e)
 	}
-	s := &standin{pid: pid, parent: max(w.parent, 1), group: w.group, session: w.session}
+	s := &standin{pid: pid, parent: max(w.parent, 1), group: w.group, session: w.session, template: by.template}
 	if w.session != pid {
 		s.tty = by.tty
 	}

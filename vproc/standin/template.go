@@ -1,0 +1,93 @@
+package standin
+
+import (
+	"context"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+)
+
+// Template is memory that one placeholder gets, and that those which it then forks share with it. It is loaded at most
+// once. A failure is only logged, so the caller must check whether a process has it. Maker.Unload must follow.
+type Template struct {
+	Start, Size uint64              // a range of addresses that placeholders do not use
+	Calls       []sys.Call          // map the memory within that range
+	Fill        func(pid int) error // writes the content
+
+	used bool
+}
+
+// load gives a placeholder a template, unless that is nil or has been used.
+func (m *Maker) load(s *standin, t *Template) {
+	if t == nil || t.used || s.template != nil {
+		return
+	}
+	t.used = true
+	err := m.callAll(s, []sys.Call{{Nr: unix.SYS_MMAP, Args: [6]uint64{t.Start, t.Size, unix.PROT_NONE,
+		unix.MAP_PRIVATE | unix.MAP_ANONYMOUS | unix.MAP_FIXED_NOREPLACE}}})
+	if err == nil {
+		s.template = t
+		err = m.callAll(s, t.Calls)
+	}
+	if err == nil {
+		err = t.Fill(int(s.pid))
+	}
+	if err != nil {
+		m.unload(s)
+		m.c.Log.Warn("arriving processes get separate copies of the pages that they share",
+			"op", "standin", "pid", s.pid, "err", err)
+	}
+}
+
+// callAll has a placeholder make system calls until one fails.
+func (m *Maker) callAll(s *standin, calls []sys.Call) error {
+	for some := range slices.Chunk(calls, sys.MaxOrders) {
+		sh := m.sheet()
+		for _, c := range some {
+			sh.call(c)
+		}
+		if err := m.carryOut(s, sh); err != nil {
+			return err
+		}
+		for i := range some {
+			if _, e, _ := m.arena.Result(i); e != 0 {
+				return e
+			}
+		}
+	}
+	return nil
+}
+
+// Unload removes a template from the placeholders that still have it.
+func (m *Maker) Unload(t *Template) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.all {
+		if s.template == t {
+			m.unload(s)
+		}
+	}
+}
+
+func (m *Maker) unload(s *standin) {
+	if t := s.template; t != nil && m.all[s.pid] == s {
+		s.template = nil
+		_ = m.callAll(s, []sys.Call{{Nr: unix.SYS_MUNMAP, Args: [6]uint64{t.Start, t.Size}}}) // else it has ended
+	}
+}
+
+// awaitPause waits until a placeholder is in pause(2), and so no longer reads the arena.
+func awaitPause(s *standin) (err error) {
+	if !poll.Until(context.Background(), orderTime, func() bool {
+		var call proc.Syscall
+		call, err = proc.ReadSyscall(int(s.pid))
+		return err != nil || !call.Running && call.Nr == unix.SYS_PAUSE
+	}) {
+		return unix.ETIMEDOUT
+	}
+	return err
+}
