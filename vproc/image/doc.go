@@ -19,6 +19,7 @@
 //	set.go          resources shared by several processes
 //	savedjob.go     checkpoints of several processes
 //	owner.go        the rights that a user needs to restart those; also access.go
+//	template.go     pages that several processes share since fork(2); sharing.go finds them
 //	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
 //	vdsocopy.go     the vDSO of another kernel
 //	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files

@@ -28,6 +28,7 @@
 //	checkpoint.go, checkpoint_*.go           saving a job to a file, and restarting it
 //	early.go                                 creating the task on the target before the freeze
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
+//	template.go                              pages that the members of a group share since fork(2)
 //	recover.go, recover_target.go            finishing a migration after a crash of rexecd
 //	group_commit.go                          finishing the commit of a group after such a crash
 //	pending.go                               waiting for the previous migration of a process

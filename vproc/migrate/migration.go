@@ -163,8 +163,8 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
-	s, err := image.Take(m.p, m.survey, m.Filters,
-		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set, Job: m.tree})
+	s, err := image.Take(m.p, m.survey, m.Filters, image.Leaving{Streams: streams, Keeper: m.files,
+		Precopy: m.pre.Precopy, Set: set, Job: m.tree, Seekable: m.Levelled})
 	if err != nil {
 		return err
 	}
@@ -177,6 +177,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 
 // restore is step 4. It sends the snapshots and waits until the target has a frozen copy of each process.
 func (g group) restore(eng *Engine, requests []*protocol.Request) error {
+	g.findSharing()
 	for i, m := range g {
 		if err := m.send(eng, requests[i]); err != nil {
 			g[:i].discardCopies()

@@ -75,11 +75,12 @@ type Config struct {
 type standin struct {
 	pid, parent, group, session int32 // parent 1: PID 1
 	pidfd                       int
-	tty                         int  // which terminal of its session it has; 0: none
-	mirror                      bool // see Family
-	successor                   bool // of the leader of its session: see succeed
-	member                      bool // see CreateJob
-	reserved                    bool // see Reserve
+	tty                         int       // which terminal of its session it has; 0: none
+	mirror                      bool      // see Family
+	successor                   bool      // of the leader of its session: see succeed
+	member                      bool      // see CreateJob
+	reserved                    bool      // see Reserve
+	template                    *Template // the one in its memory, or nil
 }
 
 // Maker makes processes that have a place, and the stand-ins that they need.
@@ -219,8 +220,6 @@ func (m *Maker) refuses(s *proc.Spec, family Family, files []*os.File) error {
 		return unplaceable("no PID was requested")
 	case len(files) != 3 && (len(files) != 4 || !s.Session):
 		return unplaceable("%d files, needs 3", len(files))
-	case len(files) == 4 && s.Place.Session == s.Place.PID:
-		return unplaceable("it is a session leader, but none of its files is a terminal")
 	case len(sys.Hollow()) == 0 || family.Program == nil:
 		return unplaceable("placeholder processes are not supported on this machine")
 	case slices.ContainsFunc(append(s.Place.Kin(), s.Place.PID), ofNoNode):
