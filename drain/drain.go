@@ -202,9 +202,13 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 	case job.Kind == api.JobLogin:
 		p.failures[job.PID] = errors.New("it uses the terminal of a login; end it, or start it with nohup")
 		return false
-	case job.Kind == api.JobMixed:
-		p.failures[job.PID] = errors.New("it has a parent or a caller on another node, and processes that began here")
+	case job.Kind == api.JobMixed && len(job.Callers) == 0:
+		p.failures[job.PID] = errors.New("it has a parent on another node, and processes that began here")
 		return false
+	case job.Kind == api.JobMixed:
+		for _, pid := range job.Callers {
+			err = cmp.Or(err, p.migrate(ctx, job, p.node, pid.Home(), []id.PID{pid}, true))
+		}
 	case len(job.Away) > 0:
 		err = p.gather(ctx, job)
 	default:
@@ -227,12 +231,34 @@ func (p *pass) gather(ctx context.Context, job api.Job) error {
 		byNode[n] = append(byNode[n], pid)
 	}
 	for _, n := range slices.Sorted(maps.Keys(byNode)) {
-		if err := p.migrate(ctx, job, n, p.node, byNode[n], false); err != nil {
+		if err := p.recall(ctx, job, n, byNode[n]); err != nil {
 			return fmt.Errorf("its processes on node %d cannot return: %w", n, err)
 		}
 		p.gathered[job.PID] = n
 	}
 	return nil
+}
+
+// recall brings back the members of a job that run on node n, with the children that they have created there.
+func (p *pass) recall(ctx context.Context, job api.Job, n id.Node, pids []id.PID) error {
+	survey, err := p.survey(ctx, n)
+	if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release
+		return err
+	}
+	for _, there := range survey.Jobs {
+		for _, pid := range there.Callers {
+			if !slices.Contains(pids, pid) {
+				continue
+			} else if err := p.migrate(ctx, job, n, p.node, []id.PID{pid}, true); err != nil {
+				return err
+			}
+			pids = slices.DeleteFunc(pids, func(other id.PID) bool { return other == pid })
+		}
+	}
+	if len(pids) == 0 {
+		return nil
+	}
+	return p.migrate(ctx, job, n, p.node, pids, false)
 }
 
 // toAny migrates a job to the first node that takes it, and otherwise returns the first error. first may be 0.

@@ -97,11 +97,12 @@ func newDirectStreams(self id.Node, stateDir string, keep *keeper.Client, log *s
 
 // run passes the incoming streams to d, and follows the membership until ctx ends.
 func (s *directStreams) run(ctx context.Context, d *rexec.Daemon) {
-	for _, connType := range []byte{protocol.ConnMigration, protocol.ConnPageServer, protocol.ConnGuestTunnel} {
+	for _, connType := range []byte{protocol.ConnMigration, protocol.ConnRecall, protocol.ConnPageServer,
+		protocol.ConnGuestTunnel} {
 		s.Transport.HandleBulk(directStream+string(connType),
 			func(ctx context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
 				hastenPages(connType, stream)
-				if (connType != protocol.ConnMigration || s.isUp()) && d.ServeDirect(connType, from.Node, stream) {
+				if served, ok := s.admit(connType); ok && d.ServeDirect(served, from.Node, stream) {
 					<-ctx.Done()
 				}
 			})
@@ -120,10 +121,14 @@ func (s *directStreams) run(ctx context.Context, d *rexec.Daemon) {
 	}
 }
 
-func (s *directStreams) isUp() bool {
+// admit returns the connection type that serves a stream, and reports whether this node's state allows it.
+func (s *directStreams) admit(connType byte) (served byte, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.plan.State == member.Up
+	if connType == protocol.ConnRecall {
+		return protocol.ConnMigration, s.plan.State == member.Up || s.plan.State == member.Shutdown
+	}
+	return connType, connType != protocol.ConnMigration || s.plan.State == member.Up
 }
 
 // awaitPlan returns the current plan. It waits for the first one.
@@ -176,7 +181,7 @@ func (s *directStreams) Dial(ctx context.Context, n id.Node, connType byte) (net
 		delete(s.accepts, n) // it may have been downgraded
 		return nil, err
 	}
-	if hastenPages(connType, stream); connType == protocol.ConnMigration {
+	if hastenPages(connType, stream); connType == protocol.ConnMigration || connType == protocol.ConnRecall {
 		if err := awaitAdmission(stream); err != nil {
 			return nil, errors.Join(err, stream.Close())
 		}

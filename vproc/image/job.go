@@ -1,6 +1,9 @@
 package image
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // A job is a Set that leaves its node for good: the target adopts it, and the source may then be switched off. Take
 // therefore refuses a member that would need a relay, a served file, a device or shared memory of the source.
@@ -12,4 +15,10 @@ func (p *Process) InJob() bool { return len(p.Job) > 0 }
 // file without a name, such as a semaphore of Python's multiprocessing module.
 func (s *Snapshot) copiesShared(link string) bool {
 	return s.InJob() && strings.HasPrefix(link, shmDir) && strings.HasSuffix(link, " (deleted)")
+}
+
+// isJobStream reports whether a file is a pipe of the command that a job descends from.
+func (s *Snapshot) isJobStream(f *openFile) bool {
+	return s.InJob() && s.streams != nil && strings.HasPrefix(f.link, "pipe:") &&
+		slices.Contains(s.streams.Pipes[:], f.inode)
 }

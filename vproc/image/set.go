@@ -99,6 +99,9 @@ func (s *Snapshot) joinSet() error {
 	for i := 0; i < len(s.open); i++ {
 		// Processes see each other's O_NONBLOCK on a terminal.
 		f := s.open[i]
+		if s.isJobStream(f) { // each member gets the same file of the caller
+			continue
+		}
 		if (f.shareable() || s.InJob() && strings.HasPrefix(f.link, "/dev/pts/")) && !set.share(f) {
 			if err := s.borrowEnds(f); err != nil {
 				return fmt.Errorf("%s: %w", f, err)

@@ -174,6 +174,9 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 		if job.PID == 0 && byPID[p.Parent] == nil {
 			job.PID, job.Name, job.UID = id.PID(pid), p.Name, p.UID
 		}
+		if kind == api.JobMixed && p.Guest && byPID[p.Parent] == nil {
+			job.Callers = append(job.Callers, id.PID(pid))
+		}
 		if job.Network = job.Network || p.Network; p.Away == 0 {
 			job.PIDs = append(job.PIDs, id.PID(pid))
 			continue

@@ -30,7 +30,11 @@ func (g group) connectDirect(ctx context.Context, eng *Engine) bool {
 }
 
 func (m *source) connect(ctx context.Context, eng *Engine) error {
-	conn, err := eng.dial(ctx, m.To, protocol.ConnMigration)
+	connType := byte(protocol.ConnMigration)
+	if m.recalled != 0 {
+		connType = protocol.ConnRecall
+	}
+	conn, err := eng.dial(ctx, m.To, connType)
 	if err == nil {
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 		m.setStream(conn)

@@ -25,6 +25,7 @@
 //	source.go, group.go, route.go            one process on the source; several; leaving home or another node
 //	target.go, group_target.go               one process on the target; several
 //	job.go, job_*.go                         a group that leaves no surrogates, and that the target adopts
+//	job_recall.go                            a job that joins the caller of its first process
 //	checkpoint.go, checkpoint_*.go           saving a job to a file, and restarting it
 //	early.go                                 creating the task on the target before the freeze
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit

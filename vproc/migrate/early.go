@@ -79,6 +79,9 @@ func (m *source) opening(req *protocol.Request, flags uint8) ([]byte, error) {
 	if req.Adopted {
 		header.Home, header.Flags = m.result.From, flags|flagAdopted
 	}
+	if req.Recalled {
+		header.Flags |= flagRecalled
+	}
 	return req.Append(wire.Append(nil, header))
 }
 

@@ -47,6 +47,8 @@ type Outgoing interface {
 	// Pause flushes the output, stops the caller from sending, and describes the standard streams. End must follow,
 	// even after an error.
 	Pause(goesHome bool) (*image.Streams, error)
+	// Streams describes the standard streams without pausing.
+	Streams() *image.Streams
 	// CheckChildren fails if children outside set cannot stay behind when the process migrates to the given node.
 	CheckChildren(p *image.Process, set *image.Set, to id.Node) error
 	// Request returns the request for the command on the target.
@@ -119,6 +121,8 @@ type JobProcess interface {
 	HoldsAny(ids []int32) bool
 	// FreeIDs ends those holds. After success, done must be called when the process runs or never will.
 	FreeIDs(ids []int32) (done func(), err error)
+	// ShareStreams replaces CreateJob in a recall. Create then uses the streams of the caller with the given PID.
+	ShareStreams(caller int32)
 	// CreateJob creates a placeholder for each member. end must be called like done, even after an error.
 	CreateJob(tree []*image.Child, terminals map[int32]image.ControllingPty) (end func(), err error)
 }

@@ -29,6 +29,8 @@ type job struct {
 	ctx    context.Context // closes the streams
 	orders group           // the members that the node daemon has named
 	all    group           // the sources of this attempt, including those that have exited
+
+	recalled int32 // the root, if this is a recall
 }
 
 // migrateJob migrates a job or leaves it running here, and returns its members.
@@ -36,7 +38,7 @@ func (eng *Engine) migrateJob(ctx context.Context, orders group) (members group,
 	busy, cancel := context.WithTimeout(eng.ctx, busyTimeout)
 	defer cancel()
 	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
-		j := &job{eng: eng, ctx: ctx, orders: orders}
+		j := &job{eng: eng, ctx: ctx, orders: orders, recalled: eng.recalledRoot(orders)}
 		err = sys.OnThread(func() (err error) { members, err = j.attempt(); return err })
 		for _, m := range j.all {
 			err = cmp.Or(err, m.awaitPages())
@@ -53,7 +55,7 @@ func (j *job) attempt() (frozen group, err error) {
 	defer func() { err = j.all.abort(err) }()
 	var tree []*image.Child
 	for {
-		if tree, err = j.eng.jobTree(j.roots()); err != nil {
+		if tree, err = j.tree(); err != nil {
 			return nil, err
 		}
 		added, err := j.add(tree)
@@ -66,6 +68,11 @@ func (j *job) attempt() (frozen group, err error) {
 		}
 	}
 	frozen = slices.DeleteFunc(slices.Clone(j.all), func(m *source) bool { return m.p == nil })
+	for _, m := range frozen {
+		if !slices.ContainsFunc(tree, func(c *image.Child) bool { return c.Pid == int32(m.PID) }) {
+			return nil, fmt.Errorf("process %d has lost its parent; %w", m.PID, socket.ErrBusy)
+		}
+	}
 	if len(frozen) == 0 {
 		return nil, errno.New(errno.NotFound, "", 0, "the job has exited")
 	}
@@ -74,6 +81,13 @@ func (j *job) attempt() (frozen group, err error) {
 	}
 	frozen.sort()
 	return frozen, frozen.migrateFrozen(j.eng)
+}
+
+func (j *job) tree() ([]*image.Child, error) {
+	if j.recalled != 0 {
+		return j.eng.recallTree(j.recalled)
+	}
+	return j.eng.jobTree(j.roots())
 }
 
 // roots returns the known members that are alive.
@@ -118,7 +132,8 @@ func (j *job) newSource(c *image.Child) *source {
 			like = m
 		}
 	}
-	m := &source{order: like.order, daemon: like.daemon}
+	m := &source{order: like.order, daemon: like.daemon, recalled: j.recalled}
+	m.Job = c.Pid != j.recalled
 	m.PID, m.Guest, m.Context = id.PID(c.Pid), id.PID(c.Pid).Home() != j.eng.c.Node, 0
 	m.Inode, _ = inodeOf(m.PID)  // fails only if the process has exited
 	_, _ = rand.Read(m.Token[:]) // never fails

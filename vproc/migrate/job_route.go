@@ -23,13 +23,19 @@ type jobRoute struct {
 	engine *Engine
 }
 
-func (m *jobRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
-	if err := m.dump(set, &image.Streams{TerminalAt: -1}); err != nil {
+func (m *jobRoute) dumpCommand(set *image.Set) (_ *protocol.Request, err error) {
+	streams := &image.Streams{TerminalAt: -1}
+	if m.recalled != 0 {
+		if streams, err = m.recallStreams(); err != nil {
+			return nil, err
+		}
+	}
+	if err := m.dump(set, streams); err != nil {
 		return nil, err
 	}
 	own := m.tree[slices.IndexFunc(m.tree, func(c *image.Child) bool { return c.Pid == int32(m.PID) })]
 	req := memberRequest(m.snapshot.Process, own)
-	req.Session.Token, req.Session.Inode = m.Token, m.Inode
+	req.Session.Token, req.Session.Inode, req.Recalled = m.Token, m.Inode, m.recalled != 0
 	return req, nil
 }
 

@@ -66,7 +66,7 @@ func (g group) attempt(eng *Engine) (err error) {
 // migrateFrozen performs steps 3 to 5. The child of rfork starts here, because it is created frozen.
 func (g group) migrateFrozen(eng *Engine) error {
 	var set *image.Set
-	if len(g) > 1 || len(g) == 1 && g[0].Job {
+	if len(g) > 1 || len(g) == 1 && g[0].tree != nil {
 		set = image.NewSet(g[0].Token[:], eng.c.Node, g.processes())
 	}
 	defer g.endRoutes()
@@ -119,7 +119,7 @@ func (m *source) prepare(eng *Engine) (err error) {
 	if m.files, err = eng.steering.Depart(int(m.PID), m.To); err != nil {
 		return err
 	}
-	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job
+	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job || m.recalled != 0
 	if m.Call != nil {
 		return nil
 	}
@@ -154,7 +154,7 @@ func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, 
 		}
 		files[i] = m.files
 	}
-	return requests, steer.CheckGroup(files...)
+	return requests, cmp.Or(g.checkRecall(), steer.CheckGroup(files...))
 }
 
 // dump is step 3 for one process. See image.Leaving for streams.
@@ -238,6 +238,7 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	if slices.ContainsFunc(r.Files, func(f *image.File) bool { return f.Common != 0 }) {
 		t.awaitTurn() // a shared socket works only after the member that has restored it has started it
 	}
+	t.awaitInput(r.Process)
 	t.engine.resumeIPC(p, r.Notifications())
 	return nil
 }
@@ -263,6 +264,7 @@ func (t *target) restoreHome(in *image.Reader) error {
 	if err := t.awaitDecision(); err != nil {
 		return err
 	}
+	close(t.decided)
 	t.awaitTurn()
 	return t.replaceSurrogate(r.Process, nil, func() (*image.Restorer, error) { return r, nil })
 }

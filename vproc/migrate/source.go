@@ -38,6 +38,7 @@ type source struct {
 	record      *keeper.Record  // set while it is parked
 	route       route
 	tree        []*image.Child  // for a member of a job, all members
+	recalled    int32           // for a member of a recall, its root
 	members     []api.Migration // in the node daemon, the results for a job
 	confirmed   bool            // the target has reported that the copy runs
 	guessed     bool            // see openEarly

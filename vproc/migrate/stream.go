@@ -51,6 +51,7 @@ const (
 	flagEarly                // see early.go
 	flagPostcopy             // with flagEarly: the source expects to use post-copy
 	flagAdopted              // see protocol.Request.Adopted; the version of the image makes older versions refuse it
+	flagRecalled             // see protocol.Request.Recalled
 )
 
 // dumpTimeout is how long the target waits while the source freezes and dumps the process; see awaitPull.

@@ -36,6 +36,7 @@ type target struct {
 	group          *targetGroup   // nil for a single process
 	predecessors   []*target      // the earlier members of group
 	finished       chan struct{}  // closed when the process runs or never will
+	decided        chan struct{}  // on the home node, closed when the caller has connected
 	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
@@ -71,7 +72,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 			return
 		}
 		t := &target{Arrival: eng.steering.Arrive(req.Spec.UID), engine: eng, pid: req.Spec.Place.PID,
-			atHome: header.Home == eng.c.Node, request: *req,
+			atHome: header.Home == eng.c.Node, request: *req, decided: make(chan struct{}),
 			stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
 		t.query.Session.Inode, t.postcopyLikely = header.Inode, header.Flags&flagPostcopy != 0
 		t.guarded = sync.OnceValue(func() bool { return postcopy.Guarded(int(t.pid)) })
@@ -90,7 +91,7 @@ func readOpening(conn net.Conn) (header streamHeader, req *protocol.Request, out
 	if err != nil || req == nil || req.Spec.Place.PID == 0 {
 		return header, nil, nil, cmp.Or(err, resume.ErrFrame)
 	}
-	req.Adopted = header.Flags&flagAdopted != 0
+	req.Adopted, req.Recalled = header.Flags&flagAdopted != 0, header.Flags&flagRecalled != 0
 	if req.Exact = header.Flags&flagExact != 0; header.Flags&flagEarly != 0 {
 		outline, err = image.ReadOutline(protocol.TimeoutConn{Conn: conn})
 	}
@@ -160,8 +161,11 @@ func (t *target) restore(outline *image.Process) error {
 	}
 	defer release()
 	switch {
-	case in.Process.InJob() != t.request.Adopted, t.request.Adopted && t.group == nil:
+	case in.Process.InJob() != t.request.Adopted && !t.atHome, t.request.Adopted && (t.group == nil || t.atHome),
+		t.request.Recalled && !t.request.Adopted:
 		return resume.ErrFrame
+	case t.request.Recalled:
+		return t.restoreRecalled(in)
 	case t.request.Adopted:
 		return t.restoreMember(in)
 	case t.atHome:

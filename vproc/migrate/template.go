@@ -46,7 +46,7 @@ func (m *source) sendTemplate() (err error) {
 func (t *target) receiveTemplate(dump *image.Process) (release func(), err error) {
 	host := t.engine.c.Host
 	if len(dump.Template.GetAreas()) == 0 ||
-		!t.request.Adopted && (t.atHome || host.IsIntermediate(t.pid) || host.IsPlaceholder(t.pid)) {
+		!t.request.InNewTree() && (t.atHome || host.IsIntermediate(t.pid) || host.IsPlaceholder(t.pid)) {
 		return func() {}, nil
 	}
 	_, _ = t.stream.Write(protocol.Frame(frameNeedTemplate)) // the next read reports any error

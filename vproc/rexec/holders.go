@@ -210,6 +210,7 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 		if err := ht.checkUnused(ids); err != nil {
 			return nil, err
 		}
+		ht.endFormerMembers(ids)
 	}
 	for _, pid := range ids {
 		if ht.returning[pid]++; ht.holds(pid) {
@@ -230,6 +231,18 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 		}
 		ht.nodeLink.notifyHome(ht.c.Node)
 	}, nil
+}
+
+// endFormerMembers ends the holders that would keep the groups and sessions of an arriving job in use. Their processes
+// have usually just exited. For the others, the next update creates new holders.
+func (ht *holderTable) endFormerMembers(ids []int32) {
+	for pid := range ht.held {
+		own, _ := proc.RelativesOf(pid)
+		if !slices.Contains(ids, pid) && (own.Parent <= 1 || ht.isHolder(own.Parent)) &&
+			(slices.Contains(ids, own.Group) || slices.Contains(ids, own.Session)) {
+			ht.end(pid, unix.WaitStatus(unix.SIGKILL))
+		}
+	}
 }
 
 // checkUnused fails if a process would notice the end of the holders, or would keep an ID in use.

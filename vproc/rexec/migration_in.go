@@ -30,6 +30,7 @@ type incoming struct {
 	idle         string            // on the home node, the path of the setuid idle program
 	borrowed     bool              // the task existed before the migration; see intermediateTable.borrow
 	template     *standin.Template // see UseTemplate; may be nil
+	streamsOf    int32             // see ShareStreams
 	caught       [][]byte          // on the home node, see migrationState.signals
 }
 
@@ -47,7 +48,7 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	runner, pid := in.runner, in.identity.PID
 	runner.nodeLink.setArriving(pid, true)
 	defer runner.nodeLink.setArriving(pid, false)
-	if in.family = familyOf(dump); in.req.Adopted {
+	if in.family = familyOf(dump); in.req.InNewTree() {
 		in.family = standin.Family{Job: true}
 	}
 	in.family.Template, in.family.Inherits = in.template, dump.Inherits()
@@ -59,8 +60,11 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	}
 	defer in.io.CloseChild()
 	in.io.CloseControl()
+	if err := in.takeCallerStreams(); err != nil {
+		return err
+	}
 	defer runner.intermediates.expect(pid)()
-	in.borrowed = !in.req.Adopted && (runner.intermediates.lookup(pid) != nil || runner.c.Places.Stands(pid))
+	in.borrowed = !in.req.InNewTree() && (runner.intermediates.lookup(pid) != nil || runner.c.Places.Stands(pid))
 	if in.borrowed {
 		users := dump.Credentials.Users
 		err := runner.intermediates.borrow(pid, userIDs{uint32(users[0]), uint32(users[1]), uint32(users[2])})
@@ -106,11 +110,10 @@ func (in *incoming) forgetIntermediate() {
 }
 
 func (in *incoming) Publish() {
-	if in.req.Adopted {
+	if in.forgetIntermediate(); in.req.Adopted {
 		in.publishMember()
 		return
 	}
-	in.forgetIntermediate()
 	in.runner.nodeLink.setPlaced(in.identity.PID, true)
 	in.runner.nodeLink.setPlaceholder(in.identity.PID, false)
 }
@@ -143,7 +146,10 @@ func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	in.journal.Drop()
 	needed := in.intermediate != nil ||
 		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
-	if needed && !in.req.Adopted &&
+	if in.req.Recalled {
+		runner.adopted.depart(pid)
+	}
+	if needed && !in.req.InNewTree() &&
 		runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
 		_ = in.p.pidfd.Close()
 		in.p, in.intermediate = nil, nil

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -14,6 +15,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/vproc/adoption"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
@@ -57,6 +59,32 @@ func (in *incoming) CreateJob(tree []*image.Child, terminals map[int32]image.Con
 		err = fmt.Errorf("one of the job's IDs is in use on this node: %w", cmp.Or(errors.Unwrap(err), err))
 	}
 	return func() { runner.c.Places.EndJob(members) }, err
+}
+
+func (in *incoming) ShareStreams(caller int32) { in.streamsOf = caller }
+
+// takeCallerStreams gives the process the streams of the caller that ShareStreams has named, if any. That caller is
+// paused, so it does not change them.
+func (in *incoming) takeCallerStreams() error {
+	if in.streamsOf == 0 {
+		return nil
+	}
+	h := in.runner.callers.lookup(in.streamsOf)
+	if h == nil || h.surrogate() == nil {
+		return fmt.Errorf("rexecd does not have the caller of process %d", in.streamsOf)
+	}
+	for i, f := range h.files {
+		if err := sys.Control(f, func(fd int) error {
+			own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+			if err == nil {
+				_, in.io.Child[i] = in.io.Child[i].Close(), os.NewFile(uintptr(own), f.Name())
+			}
+			return err
+		}); err != nil {
+			return fmt.Errorf("take stream %d of process %d: %w", i, in.streamsOf, err)
+		}
+	}
+	return nil
 }
 
 // publishMember is Publish for a member of a job.

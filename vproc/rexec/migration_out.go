@@ -47,6 +47,8 @@ func (o *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
 	return o.c.streams(), nil
 }
 
+func (o *outgoing) Streams() *image.Streams { return o.c.streams() }
+
 // pauseTimeout is how long a caller may take to deliver all of its command's output.
 const pauseTimeout = 2 * time.Second
 

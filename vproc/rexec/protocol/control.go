@@ -13,6 +13,7 @@ const (
 	ConnControl     = 'C' // this node; control messages in both directions
 	ConnCommand     = 'R' // the caller's node; see ReadOpening
 	ConnMigration   = 'M' // the source; a migration stream
+	ConnRecall      = 'B' // only for direct streams: a ConnMigration that a drained node accepts too
 	ConnOrder       = 'O' // the target; migration orders
 	ConnShrink      = 'S' // unused; a request to turn a caller into a surrogate
 	ConnLocks       = 'K' // the command's node; a KindLocks frame with the Session of a caller with locks

@@ -40,9 +40,14 @@ type Request struct {
 	Exact bool
 	// Adopted means that the process is a member of a job and has no caller. It is sent like Exact.
 	Adopted bool `json:",omitempty"`
+	// Recalled means that the adopted process descends from a surrogate on the target. It is sent like Exact.
+	Recalled bool `json:",omitempty"`
 	// Locks is the payload of KindLocks at the start, or empty if the caller has no lock of any kind.
 	Locks string
 }
+
+// InNewTree reports whether the process belongs to a job whose processes are all created anew on the target.
+func (r *Request) InNewTree() bool { return r.Adopted && !r.Recalled }
 
 // Request.Locks is encoded as a last environment entry, which older nodes replace. The mark, the bit of SIGKILL in
 // Spec.Ignored, shows that the entry comes from a daemon and not from the user.
