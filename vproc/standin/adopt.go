@@ -110,6 +110,8 @@ func (m *Maker) Adopt(survivors []Survivor) {
 		s.parent, s.group, s.session, s.tty = r.Parent, r.Group, r.Session, -int(r.Terminal)
 		_, hasLeader := proc.RelativesOf(r.Session)
 		s.successor = !hasLeader && s.parent == 1 && s.group == s.session
+		s.template = templateOf(pid)
+		m.unload(s)
 	}
 	for _, p := range survivors {
 		for _, child := range p.Children {

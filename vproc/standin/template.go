@@ -1,8 +1,11 @@
 package standin
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -78,6 +81,20 @@ func (m *Maker) unload(s *standin) {
 		s.template = nil
 		_ = m.callAll(s, []sys.Call{{Nr: unix.SYS_MUNMAP, Args: [6]uint64{t.Start, t.Size}}}) // else it has ended
 	}
+}
+
+// templateOf returns the range of the template that the previous daemon has left in a placeholder, or nil. A
+// placeholder has no other mapping without a name.
+func templateOf(pid int32) (t *Template) {
+	maps, _ := proc.File(int(pid), "maps") // else it has ended
+	for line := range strings.Lines(string(maps)) {
+		var start, end uint64
+		if _, err := fmt.Sscanf(line, "%x-%x", &start, &end); err == nil && len(strings.Fields(line)) == 5 {
+			t = cmp.Or(t, &Template{Start: start})
+			t.Size = end - t.Start
+		}
+	}
+	return t
 }
 
 // awaitPause waits until a placeholder is in pause(2), and so no longer reads the arena.
