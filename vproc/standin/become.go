@@ -53,7 +53,7 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 	}
 	pauses := family.Inherits && p.template != nil
 	if pauses {
-		sh.order(0, unix.SYS_PAUSE) // never returns, because there are no signal handlers
+		sh.order(0, unix.SYS_PPOLL) // never returns without descriptors, a timeout or a signal handler
 	}
 	exec := sh.order(0, unix.SYS_EXECVEAT, programFD, sh.text(""), sh.texts(s.Argv), sh.texts(s.Env),
 		unix.AT_EMPTY_PATH)

@@ -97,12 +97,12 @@ func templateOf(pid int32) (t *Template) {
 	return t
 }
 
-// awaitPause waits until a placeholder is in pause(2), and so no longer reads the arena.
+// awaitPause waits until a placeholder is in ppoll(2), and so no longer reads the arena.
 func awaitPause(s *standin) (err error) {
 	if !poll.Until(context.Background(), orderTime, func() bool {
 		var call proc.Syscall
 		call, err = proc.ReadSyscall(int(s.pid))
-		return err != nil || !call.Running && call.Nr == unix.SYS_PAUSE
+		return err != nil || !call.Running && call.Nr == unix.SYS_PPOLL
 	}) {
 		return unix.ETIMEDOUT
 	}
