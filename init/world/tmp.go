@@ -38,7 +38,7 @@ const (
 
 	tmpSetupDropIn = `[Service]
 ExecStart=
-ExecStart=/bin/sh ` + tmpScriptPath + ` boot
+ExecStart=-/bin/sh ` + tmpScriptPath + ` boot
 ExecStart=systemd-tmpfiles --create --remove --boot --exclude-prefix=/dev --exclude-prefix=/tmp
 `
 	tmpCleanDropIn = `[Service]
