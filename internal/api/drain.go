@@ -38,7 +38,7 @@ type Job struct {
 	Away    map[id.PID]id.Node `json:"away,omitempty"`    // those that have only a surrogate there
 	Network bool               `json:"network,omitempty"` // it has TCP or UDP sockets, or its user has a server
 
-	Callers  []id.PID `json:"callers,omitempty"`   // of JobMixed: the members with a surrogate and no parent in the job
+	Callers  []id.PID `json:"callers,omitempty"`   // of JobMixed: the members with a caller and no parent in it
 	TempFile string   `json:"temp_file,omitempty"` // a node-local temporary file that it may need
 }
 

@@ -81,7 +81,8 @@ func (g group) checkRecall() error {
 
 // readsStream reports whether a process has the input pipe of a command.
 func readsStream(p *image.Process) bool {
-	return slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindStream && f.Stream == 1 })
+	return slices.ContainsFunc(p.Files,
+		func(f *image.File) bool { return f.Kind == image.KindStream && f.Stream == 1 })
 }
 
 // restoreRecalled is step 4 for a descendant of the root.
