@@ -55,9 +55,14 @@ func run(m *testing.M) (status int, err error) {
 	}
 	defer os.RemoveAll(dir)
 	binary := filepath.Join(dir, "ssi")
-	// Labs inherit the environment, and tests expect Python's default buffering.
-	if err := errors.Join(build(binary), os.Setenv(binaryEnv, binary), os.Unsetenv("PYTHONUNBUFFERED")); err != nil {
+	if err := errors.Join(build(binary), os.Setenv(binaryEnv, binary)); err != nil {
 		return 0, err
+	}
+	// Labs inherit the environment. Tests expect Python's default buffering, and a make that no other has started.
+	for _, name := range []string{"PYTHONUNBUFFERED", "MAKEFLAGS", "MAKELEVEL", "MFLAGS"} {
+		if err := os.Unsetenv(name); err != nil {
+			return 0, err
+		}
 	}
 	return m.Run(), collectHostCoverage()
 }
