@@ -144,13 +144,26 @@ func (s *Server) serveGuard(ctx context.Context) {
 		if s.supervised(int(e.Pid)) {
 			s.answerGuard(e.Fd, true)
 		} else if !waiting.TryGo(func() error {
-			node, err := nodeOf(int(e.Fd))
-			s.answerGuard(e.Fd, err == nil && s.awaitUnshared(ctx, node, int(e.Pid)))
+			s.answerGuard(e.Fd, s.admitUnsupervised(ctx, int(e.Fd), int(e.Pid)))
 			return nil
 		}) {
 			s.answerGuard(e.Fd, false)
 		}
 	}
+}
+
+// admitUnsupervised reports whether an unsupervised thread may open the file of a descriptor.
+func (s *Server) admitUnsupervised(ctx context.Context, fd, tid int) bool {
+	node, err := nodeOf(fd)
+	if err != nil {
+		return false
+	}
+	done, err := s.departures.admit(ctx, func() {}, subject{node: node})
+	if err != nil {
+		return false
+	}
+	defer done()
+	return s.awaitUnshared(ctx, node, tid)
 }
 
 func (s *Server) answerGuard(fd int32, allow bool) {

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -298,6 +300,12 @@ func (h *held) pin(node uint64, open func() (*os.File, error)) {
 			f.pinned, h.lookups[node] = true, max(h.lookups[node], 1)
 		})
 	}
+}
+
+func (h *held) nodes() []uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Collect(maps.Keys(h.files))
 }
 
 // find is the node that is held and has these lower bits, or 0.

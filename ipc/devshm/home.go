@@ -111,6 +111,8 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		return s.serveOutcome(r.GetOrigin()), nil
 	case op == opSettle:
 		return &Reply{}, s.settle(ctx, r.GetEpoch())
+	case op == opCopies:
+		return s.serveCopies(string(r.GetData())), nil
 	case op == opMoved:
 		return &Reply{}, s.serveMoved(ctx, r)
 	case op == opRemoved:
@@ -125,6 +127,13 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	}
 	if err := s.excludeMappers(ctx, op, r.GetNode()); err != nil {
 		return failure(s.errnoFor(op, r.GetNode(), ioError(err))), nil
+	}
+	if op == fuse.Open || op == opShare {
+		done, err := s.departures.admit(ctx, func() {}, subject{node: r.GetNode()})
+		if err != nil {
+			return failure(err), nil
+		}
+		defer done()
 	}
 	switch node, life := r.GetNode(), s.host.Life(from); op {
 	case opShare:
@@ -266,7 +275,11 @@ func (s *Server) openHere(_ context.Context, all *Files) (*Files, error) {
 // execute does a request of node from about a file of this node. See modify for blocking.
 func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking func()) *Reply {
 	reply, node := &Reply{}, r.GetNode()
-	var err error
+	done, err := s.admitChange(ctx, r, blocking)
+	if err != nil {
+		return failure(err)
+	}
+	defer done()
 	switch fuse.Op(r.GetOp()) {
 	case fuse.Getattr:
 		// The pages of a shared file may be elsewhere, and tar(1) does not read a file without blocks.

@@ -208,6 +208,11 @@ func (q request) aside() {
 
 func (q request) open() error {
 	if homeOf(q.Node) == 0 {
+		done, err := q.s.admitOpener(q.ctx, q.Node, int(q.PID), q.Detach)
+		if err != nil {
+			return err
+		}
+		defer done()
 		if q.s.isShared(q.Node) {
 			q.Detach()
 			if !q.s.supervised(int(q.PID)) && !q.s.awaitUnshared(q.ctx, q.Node, int(q.PID)) {
@@ -218,7 +223,7 @@ func (q request) open() error {
 			return err
 		}
 		var o fuse.Opened
-		err := q.s.held.hold(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) },
+		err = q.s.held.hold(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) },
 			func(f *file) { o = q.s.countOpen(f) })
 		if err == nil {
 			q.Opened(o)
@@ -230,7 +235,7 @@ func (q request) open() error {
 		return err
 	}
 	if err := q.s.catchUp(q.ctx, q.Node, a.GetSize()); err != nil {
-		q.releaseForeign(1)
+		q.s.releaseForeign(q.ctx, q.Node, 1, q.Detach)
 		return err
 	}
 	q.Opened(fuse.Opened{Handle: q.s.newHandle(), How: fuse.OpenDirect})
@@ -277,16 +282,17 @@ func (q request) release() {
 			f.opens, f.pinned = max(f.opens-counted, 0), f.pinned || a.GetLinks() == 0
 		})
 	} else {
-		q.releaseForeign(counted)
+		q.s.releaseForeign(q.ctx, q.Node, counted, q.Detach)
 	}
 }
 
-// releaseForeign ends some opens of a file of another node.
-func (q request) releaseForeign(opens int) {
-	if home := homeOf(q.Node); q.s.count(q.Node, -opens) == 0 {
-		_, _ = q.do(home, &Request{Op: uint32(fuse.Release), Node: q.Node}) // else it stays while this node lives
-		if q.s.count(q.Node, 0) > 0 {                                       // it has overtaken an Open
-			_, _ = q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node})
+// releaseForeign ends some opens of a file of another node. It calls blocking before it waits.
+func (s *Server) releaseForeign(ctx context.Context, node uint64, opens int, blocking func()) {
+	if home := homeOf(node); s.count(node, -opens) == 0 {
+		// If this fails, the file stays while this node lives.
+		_, _ = s.do(ctx, home, &Request{Op: uint32(fuse.Release), Node: node}, blocking)
+		if s.count(node, 0) > 0 { // it has overtaken an Open
+			_, _ = s.do(ctx, home, &Request{Op: uint32(fuse.Open), Node: node}, blocking)
 		}
 	}
 }

@@ -60,6 +60,7 @@ type Server struct {
 	origins      origins
 	duplicates   duplicates
 	replacements replacements
+	departures   *departures
 	remoteWaits  rate.Quota
 
 	locks   *lockTable // nil if there are no cluster-wide locks
@@ -98,6 +99,7 @@ func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
 		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}, checked: map[string]checked{},
 		resized: map[uint64]bool{}, notifies: make(chan struct{}, 1), moved: make(chan uint64, maxChanged)}
+	s.departures = newDepartures()
 	s.replacements.queue = make(chan *replacement, maxReplacements)
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
@@ -111,6 +113,7 @@ func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
 		Settle: func(ctx context.Context) error { return s.replacements.await(ctx, func() {}) }}
 	if !s.absent() {
 		source.Dir = pathOf(s.tmpfs.root)
+		s.recoverSeals()
 	}
 	s.names = tables.Table("devshm", source)
 	s.renames = tables.Table("devshm-rename", names.Source{Local: func(string) ([]byte, bool) { return nil, false }})
@@ -122,6 +125,10 @@ func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
 	s.adoptShared()
 	pages.Recognize(s.recognize)
 	h.API.Handle(api.MethodShmAlias, api.Limited(true, api.Answers(s.alias)))
+	h.API.Handle(api.MethodReserveShm, api.Limited(true, api.With(s.serveReserve)))
+	h.API.Handle(api.MethodSealShm, api.Limited(true, api.Answers(s.serveSeal)))
+	h.API.Handle(api.MethodEndShm, api.Limited(true, api.With(s.serveEnd)))
+	h.API.Handle(api.MethodMoveShm, api.With(s.serveMove))
 	h.API.Handle(api.MethodShmFiles, api.Answers(s.files))
 	h.API.Handle(api.MethodFileLocks, api.Answers(s.fileLocks))
 	return s
@@ -214,7 +221,7 @@ func (s *Server) probe(conn *fuse.Conn) error {
 // Part is the server for the role.
 func (s *Server) Part() iod.Part {
 	return iod.Part{Name: Dir, Start: s.attach, Run: s.run, Status: s.status,
-		InUse: func() bool { return s.asked.Swap(false) }}
+		InUse: func() bool { return s.asked.Swap(false) || s.departures.pending() }}
 }
 
 func (s *Server) status() (info api.PartInfo) {
@@ -238,6 +245,7 @@ func (s *Server) run(ctx context.Context) error {
 	wg.Go(func() { s.expireLocks(ctx) })
 	wg.Go(func() { s.removeReplaced(ctx) })
 	wg.Go(func() { s.followMoves(ctx) })
+	wg.Go(func() { s.handOver(ctx) })
 	wg.Go(s.forgetNames)
 	return s.conn.ServeInline(ctx, func(r *fuse.Request) {
 		s.asked.Store(true)

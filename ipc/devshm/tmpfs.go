@@ -16,7 +16,10 @@ import (
 
 // mark is the extended attribute of the files that users have made, and not services. Its value is empty, or the
 // number of the node that made the file.
-const mark = "trusted.ssi.shared"
+const mark = ownAttributes + "shared"
+
+// ownAttributes begins the names of the extended attributes that ssi sets. Listings omit them.
+const ownAttributes = "trusted.ssi."
 
 func setMark(fd int, creator id.Node) error {
 	return unix.Setxattr(pathOf(fd), mark, []byte{byte(creator)}, 0)

@@ -38,7 +38,7 @@ func (q request) xattr() error {
 		q.Xattr(reply.GetData())
 	case q.Op == fuse.Listxattr:
 		names := slices.DeleteFunc(strings.SplitAfter(string(reply.GetData()), "\x00"), func(name string) bool {
-			return name == mark+"\x00" || q.UID != 0 && strings.HasPrefix(name, "trusted.")
+			return strings.HasPrefix(name, ownAttributes) || q.UID != 0 && strings.HasPrefix(name, "trusted.")
 		})
 		q.Xattr([]byte(strings.Join(names, "")))
 	case q.Op == fuse.Setxattr && q.Name == accessACL:

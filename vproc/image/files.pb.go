@@ -51,6 +51,7 @@ type Inode struct {
 	Removed       [][]byte               `protobuf:"bytes,70,rep,name=removed,proto3" json:"removed,omitempty"`                          // from version 5 on: names below path; see directory.go
 	Handle        []byte                 `protobuf:"bytes,71,opt,name=handle,proto3" json:"handle,omitempty"`                            // a path of a CFS file that has lost its name: see unlinked.go
 	Shared        bool                   `protobuf:"varint,72,opt,name=shared,proto3" json:"shared,omitempty"`                           // from version 5 on: other processes have that file too, so a copy will not do
+	ShmLabel      []byte                 `protobuf:"bytes,73,opt,name=shm_label,json=shmLabel,proto3" json:"shm_label,omitempty"`        // from version 5 on: it is copied as if unlinked, but keeps its name; see shmfiles.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +252,13 @@ func (x *Inode) GetShared() bool {
 		return x.Shared
 	}
 	return false
+}
+
+func (x *Inode) GetShmLabel() []byte {
+	if x != nil {
+		return x.ShmLabel
+	}
+	return nil
 }
 
 // File is an open file description.
@@ -620,7 +628,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xd5\x04\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf2\x04\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -647,7 +655,8 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"writeError\x12\x18\n" +
 	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
 	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
-	"\x06shared\x18H \x01(\bR\x06shared\"\xac\x04\n" +
+	"\x06shared\x18H \x01(\bR\x06shared\x12\x1b\n" +
+	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xac\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +

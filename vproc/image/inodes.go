@@ -83,11 +83,16 @@ func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 // noteInode is takeInode after stat(2). It calls describe if the inode is new.
 func (s *Snapshot) noteInode(link string, st *unix.Stat_t, written bool, describe func() (*Inode, error)) (uint32,
 	error) {
-	key := [2]uint64{st.Dev, st.Ino}
+	key, carried := [2]uint64{st.Dev, st.Ino}, s.set.carriedShm(st)
+	if carried != nil { // a process can have it under two identities
+		key = [2]uint64{carried.IDs[0].Device, carried.IDs[0].Inode}
+	}
 	if s.numbers[key] == 0 {
 		in, err := describe()
 		if err != nil {
 			return 0, err
+		} else if carried != nil {
+			s.set.markCarried(in, carried)
 		}
 		if !in.regular() && (in.Unlinked || in.Mode&unix.S_IFMT != unix.S_IFDIR) {
 			return 0, errors.New("not a regular file or an existing directory")
@@ -259,7 +264,11 @@ func (r *Restorer) room(in *Inode) (int, error) {
 	if in.PageSize != 0 {
 		flags |= unix.MFD_HUGETLB | sizeFlag(in.PageSize)
 	}
-	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], flags))
+	create := func(*Inode) (int, error) { return r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], flags)) }
+	if len(in.ShmLabel) > 0 && !r.DryRun {
+		create = r.createShmCopy
+	}
+	fd, err := create(in)
 	if err != nil {
 		return -1, err
 	}
@@ -272,6 +281,9 @@ func (r *Restorer) room(in *Inode) (int, error) {
 func (r *Restorer) finishInodes() (err error) {
 	for n := range r.carried {
 		in, fd := r.Inodes[n-1], r.found[n-1]
+		if len(in.ShmLabel) > 0 { // iod sets its attributes
+			continue
+		}
 		times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(in.Modified)}
 		_, err1 := unix.FcntlInt(uintptr(fd), unix.F_SETFL, r.originals[n])
 		_, err2 := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, int(in.Seals))

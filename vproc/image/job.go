@@ -3,6 +3,8 @@ package image
 import (
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // A job is a Set that leaves its node for good: the target adopts it, and the source may then be switched off. Take
@@ -12,9 +14,12 @@ import (
 func (p *Process) InJob() bool { return len(p.Job) > 0 }
 
 // copiesShared reports whether a file in /dev/shm is copied like any other unlinked file. That applies in a job to a
-// file without a name, such as a semaphore of Python's multiprocessing module.
-func (s *Snapshot) copiesShared(link string) bool {
-	return s.InJob() && strings.HasPrefix(link, shmDir) && strings.HasSuffix(link, " (deleted)")
+// file without a name, such as a semaphore of Python's multiprocessing module. link is in /proc, and name is its
+// content, which can say "deleted" for a file that has got a name on another node.
+func (s *Snapshot) copiesShared(link, name string) bool {
+	var st unix.Stat_t
+	return s.InJob() && strings.HasPrefix(name, shmDir) && strings.HasSuffix(name, " (deleted)") &&
+		(unix.Stat(link, &st) != nil || st.Nlink == 0)
 }
 
 // isJobStream reports whether a file is a pipe of the command that a job descends from.

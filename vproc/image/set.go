@@ -37,6 +37,7 @@ type Set struct {
 	// These are only for a job.
 	ptys  map[uint32]ownPty  // by number; nil until they are described
 	fifos map[[2]uint64]bool // those whose content is described, by device and inode
+	shm   *ShmFiles          // nil unless they may move
 
 	streams [3]sys.FileID // of a saved job; see checkStream
 }

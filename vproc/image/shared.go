@@ -78,8 +78,10 @@ func SharesMemory(pid int) bool {
 
 // takeShared gives an area its Inode if it is of such an object.
 func (s *Snapshot) takeShared(a area) error {
-	if s.keeper == nil || !a.mayBeShared() || s.copiesShared(a.name) && !a.has("um") && !a.has("uw") {
+	if s.keeper == nil || !a.mayBeShared() || s.copiesShared(s.mappedFile(a), a.name) && !a.has("um") && !a.has("uw") {
 		return nil
+	} else if carried, err := s.carriesArea(a); carried || err != nil {
+		return err
 	}
 	var held api.HeldMemory
 	err := askIOD(context.Background(), api.MethodHoldMapping, api.Mapping{PID: s.p.PID, Start: a.Start}, &held)
@@ -130,8 +132,10 @@ func (r *Restorer) findShared(in *Inode) (int, error) {
 
 // takeAliased gives an open file its Inode if it is one of /dev/shm that all nodes see.
 func (s *Snapshot) takeAliased(f *openFile) (bool, error) {
-	if s.keeper == nil || !strings.HasPrefix(f.link, shmDir) || s.copiesShared(f.link) {
+	if s.keeper == nil || !strings.HasPrefix(f.link, shmDir) || s.copiesShared(f.path(), f.link) {
 		return false, nil
+	} else if file, err := s.set.shmFile(f.path(), f.link); err != nil || file != nil && file.Obstacle == "" {
+		return false, err
 	}
 	in := &Inode{Path: []byte(f.link), Mode: f.stat.Mode, Number: f.stat.Ino, Written: true}
 	file := sys.FileID{Device: f.stat.Dev, Inode: f.stat.Ino}

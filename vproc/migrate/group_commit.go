@@ -23,6 +23,7 @@ const commitsName = "migration-commits"
 type storedCommit struct {
 	Members []storedMember // in commit order
 	Shares  bool           // see image.Set.Shares
+	Shm     string         // see image.ShmFiles.Token
 
 	record *keeper.Record
 }
@@ -36,11 +37,11 @@ type storedMember struct {
 
 // storeCommit stores the decision to commit a group. It returns nil for a single process that is not a job, and if
 // the next rexecd could not finish.
-func (g group) storeCommit(eng *Engine, shares bool) *keeper.Record {
+func (g group) storeCommit(eng *Engine, shares bool, shm string) *keeper.Record {
 	if len(g) == 1 && !g[0].Job || slices.ContainsFunc(g, func(m *source) bool { return m.record == nil }) {
 		return nil
 	}
-	c := storedCommit{Shares: shares}
+	c := storedCommit{Shares: shares, Shm: shm}
 	for _, m := range g {
 		s := m.snapshot
 		dump, err := proto.Marshal(&image.Process{Threads: s.Threads[:1], Pending: s.Pending, Children: s.Children,
@@ -108,6 +109,9 @@ func (eng *Engine) finishCommit(c *storedCommit, sources map[int32]*interrupted)
 				p.Leave()
 			}
 		})
+	}
+	if c.Shm != "" {
+		image.EndShmMove(eng.ctx, c.Shm, !aborted)
 	}
 	if eng.ctx.Err() == nil {
 		c.record.Drop()

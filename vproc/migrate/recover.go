@@ -137,6 +137,9 @@ func (eng *Engine) resume(sockets steer.Interrupted) {
 	for _, c := range eng.commits {
 		commits.Go(func() { eng.finishCommit(c, sources) })
 	}
+	if len(sources) > 0 { // an aborted job may have sealed its files of /dev/shm
+		tasks = append(tasks, func() { commits.Wait(); image.EndShmMove(eng.ctx, "", false) })
+	}
 	for _, task := range append(tasks, commits.Wait) {
 		eng.c.Tasks.Go(task)
 	}
