@@ -87,6 +87,7 @@ func newObjects(h *iod.Host, tables *names.Service) ([]iod.Part, error) {
 		launcher.Close()
 		return append(parts, iod.Missing(h, "System V IPC", err)), nil
 	}
+	segments.SetPlaces(objects)
 	return append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status,
 		InUse: objects.InUse}), nil
 }

@@ -64,6 +64,7 @@ type Service struct {
 	cancel      context.CancelFunc
 	tasks       sync.WaitGroup
 	kinds       []func(int, sys.Mapping) (*Object, error) // see Recognize
+	withheld    func(name string) bool                    // see Withhold; may be nil
 	settled     chan struct{}                             // closed when no other node has pages of an earlier life
 	futexes     *futex.Watcher
 	guard       mapguard.Guard

@@ -42,7 +42,7 @@ func (s *Service) receiveAtHome(o *Object, from id.Node, name string, m coherenc
 		o.resumeVisit(from)
 	case m.Kind == notVisiting && known:
 		o.expel(from)
-	case m.Kind == coherence.Join && o == nil:
+	case m.Kind == coherence.Join && (o == nil || s.withheld != nil && s.withheld(name)):
 		s.link(from).send(name, coherence.Message{Kind: refused, N: uint64(unix.ENOENT)})
 	case m.Kind == coherence.Join:
 		if v != nil {

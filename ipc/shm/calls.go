@@ -12,6 +12,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/call"
 	"ssi/internal/gate"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/ipc/dsm"
 	"ssi/vproc/inject"
@@ -44,21 +45,54 @@ func request(at uint64, flags int32) (r dsm.Request, rights uint32, ok bool) {
 // attach handles shmat(2).
 func (s *Service) attach(ctx context.Context, c *gate.Call) {
 	identifier := c.Int(0)
-	key := keyOf(identifier)
-	r, rights, ok := request(c.Args[1], c.Int(2))
-	if !ok || key.Home == 0 || !s.isOpen(identifier) && s.pages.Pass(c, key) {
+	if _, _, ok := request(c.Args[1], c.Int(2)); !ok || call.Home(identifier) == 0 {
 		return
+	}
+	home := s.places.Guess(identifier)
+	for !s.attachAt(ctx, c, keyOf(home, identifier)) {
+		c.Aside()
+		var err error
+		if home, err = s.places.Search(ctx, identifier); err == nil && home == 0 {
+			err = unix.EINVAL
+		}
+		if err != nil {
+			s.fail(ctx, c, err)
+			return
+		}
+	}
+}
+
+// attachAt reports false if the segment may be on another node than key.Home.
+func (s *Service) attachAt(ctx context.Context, c *gate.Call, key dsm.Key) bool {
+	identifier := c.Int(0)
+	r, rights, _ := request(c.Args[1], c.Int(2))
+	here := key.Home == s.host.Self
+	if here {
+		leave, err := s.places.Enter(ctx, identifier)
+		if err != nil {
+			s.fail(ctx, c, err)
+			return true
+		} else if here = leave != nil; here {
+			defer leave()
+		}
+	}
+	if (here || key.Home != s.host.Self) && !s.isOpen(identifier) && s.pages.Pass(c, key) {
+		return true
 	}
 	who, ok := c.Caller()
 	if !ok {
-		s.attachAlone(ctx, c, key)
-		return
+		s.attachAlone(ctx, c, s.localKey(identifier))
+		return true
+	} else if !here && key.Home == s.host.Self {
+		return false
 	}
-	o, size, err := s.open(ctx, &Use{Identifier: identifier, Pid: who.PID, Rights: rights, User: who.EUID,
+	o, size, err := s.open(ctx, key, &Use{Identifier: identifier, Pid: who.PID, Rights: rights, User: who.EUID,
 		Groups: append([]uint32{who.FSGID}, who.Groups...), Privileged: who.Caps&(1<<unix.CAP_IPC_OWNER) != 0})
-	if err != nil {
+	if errors.Is(err, errMoved) || errors.Is(err, iod.ErrGone) {
+		return false
+	} else if err != nil {
 		s.fail(ctx, c, err)
-		return
+		return true
 	}
 	defer o.Close()
 	if r.Length = size; r.At+size < r.At && r.Occupied != 0 {
@@ -66,13 +100,22 @@ func (s *Service) attach(ctx context.Context, c *gate.Call) {
 	} else if !s.pages.Pass(c, key) {
 		o.Map(ctx, c, r)
 	}
+	return true
+}
+
+// localKey returns the key of a segment for a caller that can use only those of this node.
+func (s *Service) localKey(identifier int32) dsm.Key {
+	if s.has(identifier) {
+		return keyOf(s.host.Self, identifier)
+	}
+	return keyOf(call.Home(identifier), identifier)
 }
 
 // attach32 handles shmat(2) of a 32-bit program, also by way of ipc(2).
 func (s *Service) attach32(ctx context.Context, c *gate.Call) {
-	key := keyOf(c.Int(0))
+	key := s.localKey(c.Int(0))
 	if c.Nr == call.IPC32 {
-		key = keyOf(c.Int(1))
+		key = s.localKey(c.Int(1))
 	}
 	if key.Home == s.host.Self {
 		s.pages.PassExclusive(ctx, c, key, unix.ENOMEM)
@@ -92,10 +135,9 @@ func (s *Service) attachAlone(ctx context.Context, c *gate.Call, key dsm.Key) {
 }
 
 // open asks the home of a segment, and takes part in its object. The caller closes that.
-func (s *Service) open(ctx context.Context, u *Use) (o *dsm.Object, size uint64, err error) {
-	key := keyOf(u.GetIdentifier())
+func (s *Service) open(ctx context.Context, key dsm.Key, u *Use) (o *dsm.Object, size uint64, err error) {
 	for range 3 { // the home may give it up in between
-		a, err := s.ask(ctx, methodAttach, u, s.attached)
+		a, err := s.ask(ctx, key.Home, methodAttach, u, s.attached)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -112,15 +154,17 @@ func (s *Service) open(ctx context.Context, u *Use) (o *dsm.Object, size uint64,
 }
 
 // ask calls the home of a segment; here is what this node does as that. The errno of an answer is not wrapped.
-func (s *Service) ask(ctx context.Context, method string, u *Use,
+func (s *Service) ask(ctx context.Context, home id.Node, method string, u *Use,
 	here func(context.Context, *Use) (*Answer, error)) (a *Answer, err error) {
-	if home := call.Home(u.GetIdentifier()); home == s.host.Self {
+	if home == s.host.Self {
 		a, err = here(ctx, u)
 	} else {
 		a = &Answer{}
 		err = s.host.Call(ctx, home, method, u, a)
 	}
-	if err == nil && a.GetErrno() != 0 {
+	if err == nil && a.GetMoved() {
+		err = errMoved
+	} else if err == nil && a.GetErrno() != 0 {
 		err = unix.Errno(a.GetErrno())
 	}
 	return a, err
@@ -190,7 +234,8 @@ func (s *Service) detach(ctx context.Context, c *gate.Call) {
 		limited, cancel := context.WithTimeout(ctx, tellTime)
 		defer cancel()
 		// If the home does not hear of it, it finds out by itself.
-		_, _ = s.ask(limited, methodDetach, &Use{Identifier: identifierOf(o.Key), Pid: int32(p.PID)}, s.detached)
+		u := &Use{Identifier: identifierOf(o.Key), Pid: int32(p.PID)}
+		_, _ = s.ask(limited, o.Key.Home, methodDetach, u, s.detached)
 		return 0, nil
 	})
 }

@@ -10,6 +10,8 @@
 // still in use, the daemon holds one real attachment, called the anchor. Correct adjusts the result of IPC_STAT by
 // counting the mappings on all nodes (home.go).
 //
+// A segment can move to another node, which is then its home (moves.go).
+//
 // # Goroutines and locks
 //
 // Run starts no goroutines. Service.mu is acquired before the lock of package dsm and is not held across calls to

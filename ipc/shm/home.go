@@ -18,6 +18,7 @@ import (
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
+	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -36,7 +37,7 @@ const (
 const (
 	pageSize = 4096
 	// prefix begins the names of the objects.
-	prefix = "sysv/"
+	prefix = api.SegmentPrefix
 	// removed is SHM_DEST, in the mode of a segment.
 	removed = 0o1000
 	// sweepTime is how often it is looked whether a segment is still used. One that was asked for stays for graceTime.
@@ -51,6 +52,7 @@ type Service struct {
 	pages    *dsm.Service
 	opened   chan struct{} // for Run
 	detaches detaches
+	places   Places
 
 	mu       sync.Mutex
 	segments map[int32]*segment
@@ -70,8 +72,8 @@ type segment struct {
 	attached, detached int64 // seconds
 }
 
-func keyOf(identifier int32) dsm.Key {
-	return dsm.Key{Home: call.Home(identifier), Name: prefix + strconv.Itoa(int(identifier))}
+func keyOf(home id.Node, identifier int32) dsm.Key {
+	return dsm.Key{Home: home, Name: prefix + strconv.Itoa(int(identifier))}
 }
 
 func identifierOf(key dsm.Key) int32 {
@@ -82,7 +84,7 @@ func identifierOf(key dsm.Key) int32 {
 // New takes the calls, and the segments of an earlier life. It comes before the Run of pages.
 func New(h *iod.Host, pages *dsm.Service) *Service {
 	s := &Service{host: h, pages: pages, opened: make(chan struct{}, 1), segments: map[int32]*segment{},
-		lastPIDs: map[int32]int32{}}
+		lastPIDs: map[int32]int32{}, places: fixed{}}
 	for _, o := range pages.Objects(prefix) {
 		if o.Key.Home != h.Self {
 			o.Close()
@@ -99,7 +101,7 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 	h.Calls.Handle(call.Shmat32, s.attach32)
 	h.Calls.Handle(call.IPC32, s.attach32)
 	h.Calls.Handle(unix.SYS_SHMDT, s.detach)
-	h.Transport.Handle(methodAttach, ics.Unary(s.attached))
+	h.Transport.Handle(methodAttach, ics.Unary(s.serveAttach))
 	h.Transport.Handle(methodDetach, ics.Unary(s.detached))
 	h.Transport.Handle(methodCount, ics.Unary(s.countHere))
 	return s
@@ -153,13 +155,13 @@ func permits(p *unix.SysvIpcPerm, u *Use) bool {
 	return u.GetRights()&^(granted&7) == 0 || u.GetPrivileged()
 }
 
-// attached serves Attach.
+// attached answers Attach for a segment that stays on this node meanwhile.
 func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
 	identifier := u.GetIdentifier()
 	d, err := describe(identifier)
 	switch {
 	case err != nil:
-	case call.Home(identifier) != s.host.Self, d.Perm.Mode&removed != 0 && !s.Correct(ctx, identifier, &d):
+	case call.Home(identifier) == 0, d.Perm.Mode&removed != 0 && !s.Correct(ctx, identifier, &d):
 		err = unix.EINVAL
 	case !permits(&d.Perm, u):
 		err = unix.EACCES
@@ -205,13 +207,13 @@ func (s *Service) keep(identifier int32, d *unix.SysvShmDesc) (*segment, error) 
 func (s *Service) recognize(pid int, m sys.Mapping) (*dsm.Object, error) {
 	name, _ := os.Readlink(dsm.FileOf(pid, m)) // it has ended
 	identifier := int32(m.File.Inode)
-	if !strings.HasPrefix(name, "/SYSV") || call.Home(identifier) != s.host.Self {
+	if !strings.HasPrefix(name, "/SYSV") || call.Home(identifier) == 0 {
 		return nil, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g := s.segments[identifier] // it may have lost its identifier with an earlier life
-	if d, err := describe(identifier); err == nil {
+	if d, err := describe(identifier); err == nil && s.has(identifier) {
 		if g, err = s.keep(identifier, &d); err != nil {
 			return nil, fmt.Errorf("segment %d cannot be shared with other nodes: %w", identifier, err)
 		}
@@ -236,7 +238,7 @@ func (s *Service) share(g *segment, size uint64) (*dsm.Object, error) {
 	if err := cmp.Or(f.Truncate(int64((size+pageSize-1)&^(pageSize-1))), f.Chown(0, 0), f.Chmod(0o600)); err != nil {
 		return nil, fmt.Errorf("open the segment's file: %w", err)
 	}
-	return s.pages.Share(keyOf(g.identifier).Name, dsm.File{File: f})
+	return s.pages.Share(keyOf(s.host.Self, g.identifier).Name, dsm.File{File: f})
 }
 
 // detached serves Detach.
@@ -251,15 +253,19 @@ func (s *Service) detached(ctx context.Context, u *Use) (*Answer, error) {
 }
 
 // countHere serves Count.
-func (s *Service) countHere(_ context.Context, u *Use) (*Answer, error) {
-	a := &Answer{}
-	if o := s.pages.Find(keyOf(u.GetIdentifier())); o != nil {
+func (s *Service) countHere(ctx context.Context, u *Use) (*Answer, error) {
+	return &Answer{Value: s.attachments(keyOf(ics.Caller(ctx).Node, u.GetIdentifier()))}, nil
+}
+
+// attachments counts the mappings of an object on this node.
+func (s *Service) attachments(key dsm.Key) (n uint64) {
+	if o := s.pages.Find(key); o != nil {
 		defer o.Close()
 		for _, mappings := range o.Users() {
-			a.Value += uint64(len(mappings))
+			n += uint64(len(mappings))
 		}
 	}
-	return a, nil
+	return n
 }
 
 // count is shm_nattch of a segment that has an object. If that is 0, it has no anchor any more. It fails only if ctx
@@ -273,8 +279,7 @@ func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bo
 	}
 	members, used, u := g.object.State().Members, g.used, &Use{Identifier: identifier}
 	s.mu.Unlock()
-	here, _ := s.countHere(ctx, u)
-	n = here.GetValue()
+	n = s.attachments(keyOf(s.host.Self, identifier))
 	for _, node := range members {
 		there, err := s.countOn(ctx, node, u)
 		if err != nil {
@@ -284,7 +289,8 @@ func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bo
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.segments[identifier] == g && n == 0 && g.used.Equal(used) && !g.object.State().Used {
+	moving, _ := s.places.Moving(identifier)
+	if s.segments[identifier] == g && n == 0 && !moving && g.used.Equal(used) && !g.object.State().Used {
 		g.letGo()
 	}
 	return n, true, nil
@@ -381,7 +387,10 @@ func (s *Service) sweep(g *segment) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if began.Sub(g.used) < graceTime {
+	if moving, _ := s.places.Moving(g.identifier); moving {
+		g.used = time.Now()
+	}
+	if began.Sub(g.used) < graceTime || s.segments[g.identifier] != g {
 		return
 	}
 	if used {

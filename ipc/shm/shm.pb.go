@@ -111,7 +111,8 @@ func (x *Use) GetPrivileged() bool {
 type Answer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Errno         uint32                 `protobuf:"varint,1,opt,name=errno,proto3" json:"errno,omitempty"`
-	Value         uint64                 `protobuf:"varint,2,opt,name=value,proto3" json:"value,omitempty"` // bytes of the segment, or the count
+	Value         uint64                 `protobuf:"varint,2,opt,name=value,proto3" json:"value,omitempty"`  // bytes of the segment, or the count
+	Moved         bool                   `protobuf:"varint,60,opt,name=moved,proto3" json:"moved,omitempty"` // the segment may be on another node; errno is EINVAL
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -160,6 +161,13 @@ func (x *Answer) GetValue() uint64 {
 	return 0
 }
 
+func (x *Answer) GetMoved() bool {
+	if x != nil {
+		return x.Moved
+	}
+	return false
+}
+
 var File_ipc_shm_shm_proto protoreflect.FileDescriptor
 
 const file_ipc_shm_shm_proto_rawDesc = "" +
@@ -175,10 +183,11 @@ const file_ipc_shm_shm_proto_rawDesc = "" +
 	"\x06groups\x18\x05 \x03(\rR\x06groups\x12\x1e\n" +
 	"\n" +
 	"privileged\x18\x06 \x01(\bR\n" +
-	"privileged\"4\n" +
+	"privileged\"J\n" +
 	"\x06Answer\x12\x14\n" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value2\x97\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value\x12\x14\n" +
+	"\x05moved\x18< \x01(\bR\x05moved2\x97\x01\n" +
 	"\x03Shm\x12/\n" +
 	"\x06Attach\x12\x10.ssi.ipc.shm.Use\x1a\x13.ssi.ipc.shm.Answer\x12/\n" +
 	"\x06Detach\x12\x10.ssi.ipc.shm.Use\x1a\x13.ssi.ipc.shm.Answer\x12.\n" +

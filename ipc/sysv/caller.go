@@ -27,7 +27,10 @@ const (
 	operationSize, typeSize = sys.OperationSize, 8
 )
 
-var errTimeUp = errors.New("the call timed out")
+var (
+	errTimeUp    = errors.New("the call timed out")
+	errAbandoned = errors.New("the call is left to the kernel")
+)
 
 func (s *Service) newRequest(c *gate.Call, who *call.Caller) *Request {
 	r := &Request{Seq: c.Seq, Nr: uint32(c.Nr), Args: append([]uint64(nil), c.Args[:5]...)}
@@ -55,51 +58,72 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 	if !ok {
 		return
 	}
-	home, r := call.Home(c.Int(0)), s.newRequest(c, &who)
+	r := s.newRequest(c, &who)
 	limit, e := s.prepare(c, r)
-	if e == 0 && !c.Again && s.host.Life(home).Err() != nil {
-		e = unix.EINVAL
-	}
 	if e != 0 {
 		c.Fail(e)
 		return
 	}
-	if err := s.flushFor(ctx, c, home); err != nil {
-		s.fail(ctx, c, err)
-		return
+	op := &remoteOperation{c: c, r: r, uid: who.UID, partial: partial, limit: limit}
+	reply, err := s.route(ctx, c, object{s.kindOf(c.Nr).name, c.Int(0)}, r, func(home id.Node) (*Reply, error) {
+		return s.operateAt(ctx, op, home)
+	})
+	if !op.began.IsZero() && reply.GetValue() == -int64(unix.EINVAL) {
+		reply.Value = -int64(unix.EIDRM) // between two attempts
 	}
-	var reply *Reply
-	var err error
+	if !errors.Is(err, errAbandoned) {
+		s.conclude(ctx, c, reply, err, c.Args[1])
+	}
+}
+
+// remoteOperation is a call of operate, which may go to several nodes if its object moves.
+type remoteOperation struct {
+	c       *gate.Call
+	r       *Request
+	uid     uint32 // the real one, unless partial is set
+	partial bool
+	limit   time.Duration
+	began   time.Time // when it first had to wait
+}
+
+// operateAt sends an operation to one node.
+func (s *Service) operateAt(ctx context.Context, op *remoteOperation, home id.Node) (reply *Reply, err error) {
+	c, r := op.c, op.r
+	if err := s.flushFor(ctx, c, home); err != nil {
+		return nil, err
+	}
 	tried := false
-	if partial {
+	if op.partial {
 		if reply, tried, err = s.tryPartial(ctx, c, home, r); err == nil && !reply.GetDone() {
-			if who, ok = c.Caller(); !ok {
-				return
+			who, ok := c.Caller()
+			if !ok {
+				return nil, errAbandoned
 			}
 			r.identify(&who)
+			op.uid, op.partial = who.UID, false
 		}
 	}
 	if !tried {
 		reply, err = s.askFor(ctx, c, home, methodTry, r)
 	}
-	if err == nil && !reply.GetDone() {
-		waiting, end, e := c.Wait(ctx, who.UID)
-		if e != 0 {
-			c.Fail(e)
-			return
-		}
-		defer end()
-		waiting, cancel := context.WithTimeoutCause(waiting, limit, errTimeUp)
-		defer cancel()
-		defer s.watched.caller(who.PID, home, cancel)()
-		if !c.Waits() { // it has ended before a flush could know of this call
-			return
-		}
-		if reply, err = s.await(ctx, waiting, c, home, r); reply.GetValue() == -int64(unix.EINVAL) {
-			reply.Value = -int64(unix.EIDRM) // between the two attempts
-		}
+	if err != nil || reply.GetDone() {
+		return reply, err
 	}
-	s.conclude(ctx, c, reply, err, c.Args[1])
+	waiting, end, e := c.Wait(ctx, op.uid)
+	if e != 0 {
+		return &Reply{Done: true, Value: -int64(e)}, nil
+	}
+	defer end()
+	if op.began.IsZero() {
+		op.began = time.Now()
+	}
+	waiting, cancel := context.WithTimeoutCause(waiting, op.limit-time.Since(op.began), errTimeUp)
+	defer cancel()
+	defer s.watched.caller(r.GetPid(), home, cancel)()
+	if !c.Waits() { // it has ended before a flush could know of this call
+		return nil, errAbandoned
+	}
+	return s.await(ctx, waiting, c, home, r)
 }
 
 // flushFor is like watched.flushFor, but outlasts network outages for as long as c waits.
@@ -157,10 +181,10 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	if byIndex {
 		identifier = s.indexes.identifier(c.TID, k, identifier)
 	}
-	home := call.Home(identifier)
-	here := home == 0 || home == s.host.Self
+	o := object{k.name, identifier}
+	here := s.places.atHome(o)
 	info := command == call.IPCInfo || command == k.info
-	if counts(c.Nr, command) && home != 0 {
+	if counts(c.Nr, command) && o.home() != 0 {
 		if c.Aside(); here {
 			if !s.awaitWaiters(iod.WithCaller(ctx, c.MayWait), identifier) && ctx.Err() == nil {
 				c.Fail(unix.EIO)
@@ -172,45 +196,39 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		return
 	}
 	who, ok := c.Caller()
-	switch {
-	case !ok:
+	if !ok {
 		return
-	case info:
+	} else if info {
 		s.info(iod.WithCaller(ctx, c.MayWait), c, k, command)
-		return
-	case here:
-		home = s.host.Self
-	case !c.Again && s.host.Life(home).Err() != nil:
-		c.Fail(unix.EINVAL)
-		return
-	}
-	if err := s.flushFor(ctx, c, home); err != nil {
-		s.fail(ctx, c, err)
 		return
 	}
 	r := s.newRequest(c, &who)
 	r.Args[0] = uint64(identifier)
-	switch {
-	case command == unix.IPC_SET:
-		r.read(c, at, k.size)
-	case c.Nr == unix.SYS_SEMCTL && command == call.SetAll:
-		count, err := s.count(iod.WithCaller(ctx, c.MayWait), home, r)
-		if err != nil {
-			s.fail(ctx, c, err)
-			return
+	reply, err := s.route(ctx, c, o, r, func(home id.Node) (*Reply, error) {
+		if err := s.flushFor(ctx, c, home); err != nil {
+			return nil, err
 		}
-		r.read(c, at, 2*count)
-	}
-	reply, err := s.askFor(ctx, c, home, methodTry, r)
+		switch {
+		case command == unix.IPC_SET:
+			r.read(c, at, k.size)
+		case c.Nr == unix.SYS_SEMCTL && command == call.SetAll:
+			set, err := s.describeSet(iod.WithCaller(ctx, c.MayWait), home, r)
+			if err != nil || set.GetMoved() {
+				return set, err
+			}
+			r.read(c, at, 2*countOf(set.GetOut()))
+		}
+		return s.askFor(ctx, c, home, methodTry, r)
+	})
 	s.conclude(ctx, c, reply, err, at)
 }
 
-// count is how many semaphores the set of a request has; 0 if there is none.
-func (s *Service) count(ctx context.Context, home id.Node, r *Request) (int, error) {
+// describeSet asks for the description of the set of a request.
+func (s *Service) describeSet(ctx context.Context, home id.Node, r *Request) (*Reply, error) {
 	args := []uint64{r.GetArgs()[0], 0, call.SemStatAny, 0, 0} // that needs no right
 	var reply Reply
 	err := s.host.Call(ctx, home, methodTry, &Request{Nr: unix.SYS_SEMCTL, Args: args}, &reply)
-	return countOf(reply.GetOut()), err
+	return &reply, err
 }
 
 // countOf is sem_nsems of a struct semid64_ds, or 0 without one.

@@ -1,6 +1,7 @@
 package sysv
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 
@@ -12,12 +13,23 @@ func (s *Service) corrects(k *kind, identifier int32, byIndex bool) bool {
 	if byIndex {
 		identifier = int32(k.control(identifier, k.statAny, make([]byte, k.size)))
 	}
-	return s.last.has(k.name, identifier) || k == s.kinds[segments] && s.segments.Knows(identifier)
+	return s.last.has(k.name, identifier) || k == s.kinds[segments] && s.knowsSegment(identifier)
+}
+
+// knowsSegment reports whether this node's kernel may be wrong about a segment.
+func (s *Service) knowsSegment(identifier int32) bool {
+	return s.segments.Knows(identifier) || s.creatorOf(identifier) != 0
+}
+
+// creatorOf returns shm_cpid of a segment that has moved here, or 0.
+func (s *Service) creatorOf(identifier int32) (pid int32) {
+	s.places.read(func(r *record) { pid = r.Creators[segmentOf(identifier)] })
+	return pid
 }
 
 // correct puts right what the kernel has said of a segment. It fails if ctx ends first.
 func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) error {
-	if o.nr != unix.SYS_SHMCTL || !o.writes || !s.segments.Knows(o.identifier(reply)) {
+	if o.nr != unix.SYS_SHMCTL || !o.writes || !s.knowsSegment(o.identifier(reply)) {
 		return nil
 	}
 	d, ok := s.segment(ctx, o.identifier(reply))
@@ -29,6 +41,7 @@ func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) error
 	out := reply.GetOut()
 	binary.NativeEndian.PutUint64(out[offAttached:], uint64(d.Atime))
 	binary.NativeEndian.PutUint64(out[offDetached:], uint64(d.Dtime))
+	binary.NativeEndian.PutUint32(out[offSegmentCreator:], uint32(d.Cpid))
 	binary.NativeEndian.PutUint32(out[offLastUser:], uint32(d.Lpid))
 	binary.NativeEndian.PutUint64(out[offUsers:], d.Nattch)
 	return nil
@@ -38,6 +51,7 @@ func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) error
 func (s *Service) segment(ctx context.Context, identifier int32) (d unix.SysvShmDesc, ok bool) {
 	_, err := unix.SysvShmCtl(int(identifier), unix.IPC_STAT, &d)
 	ok = err == nil && s.segments.Correct(ctx, identifier, &d)
+	d.Cpid = cmp.Or(s.creatorOf(identifier), d.Cpid)
 	return d, ok
 }
 
@@ -58,12 +72,13 @@ func (s *Service) correctLine(ctx context.Context, k *kind, line []byte) []byte 
 			told := int32(column(line, columnLastSender+i))
 			line = withColumn(line, columnLastSender+i, int64(s.last.right(o, which, told)))
 		}
-	case k == s.kinds[segments] && s.segments.Knows(o.identifier):
+	case k == s.kinds[segments] && s.knowsSegment(o.identifier):
 		d, ok := s.segment(ctx, o.identifier)
 		if !ok {
 			return nil
 		}
 		line = withColumn(withColumn(line, columnLastUser, int64(d.Lpid)), columnAttached, int64(d.Nattch))
+		line = withColumn(line, columnCreator, int64(d.Cpid))
 		line = withColumn(withColumn(line, columnTime, d.Atime), columnTime+1, d.Dtime)
 	}
 	return line

@@ -17,6 +17,12 @@
 // package only sets the identifier beforehand (get.go). Objects whose identifiers were not assigned this way are
 // node-local: those of containers, services, localview and 32-bit programs.
 //
+// # Moves
+//
+// A drain moves an object to another kernel under the same identifier; "home node" then means the node that has it.
+// places.go records the moves and delays calls meanwhile, depart.go and arrive.go are their two sides, contents.go
+// copies the object, locate.go finds it, and identifiers.go keeps its identifier from being reused. See decision 0112.
+//
 // # At-most-once execution
 //
 // A call is sent as one or more attempts. An attempt may get no reply because the connection closed, a daemon exited
@@ -31,6 +37,7 @@
 //
 // The Launcher's thread starts the proxies. Each process that uses SEM_UNDO has its own. One goroutine waits for
 // the exit of each such process, and of each waiter running away from its original node (guest). Run waits for them.
+// Run also has one goroutine that asks new members for this node's objects, and one per unfinished move.
 // The lock order is guests.mu, undo.mu, deputies.mu; all other mutexes are leaf locks. kind.turn is held while the
 // caller's kernel creates an object. process.turn and guest.calls are held while a proxy executes a call.
 //

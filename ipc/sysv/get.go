@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/gate"
+	"ssi/internal/retry"
 	"ssi/ipc/names"
 )
 
@@ -18,7 +19,7 @@ func (s *Service) get(ctx context.Context, c *gate.Call) {
 	key, flags := c.Int(0), c.Int(k.flags)
 	creates := key == unix.IPC_PRIVATE || flags&unix.IPC_CREAT != 0
 	identifier, here := k.find(key)
-	if here && (!creates || call.Home(identifier) != s.host.Self) {
+	if here && (!creates && !s.keyMoves(k, key) || call.Home(identifier) == 0) {
 		return
 	}
 	who, ok := c.Caller()
@@ -29,16 +30,32 @@ func (s *Service) get(ctx context.Context, c *gate.Call) {
 		s.create(ctx, c, k)
 		return
 	}
-	for range 8 { // it may be removed, and made on another node, at any time
-		if s.getKey(ctx, c, k, &who, creates) {
+	for misses := 0; misses < 8; { // it may be removed, and made on another node, at any time
+		done, moving := s.getKey(ctx, c, k, &who, creates)
+		if done {
+			return
+		} else if !moving {
+			misses++
+		} else if c.Aside(); !c.MayWait() {
+			c.Fail(unix.ENOMEM)
+			return
+		} else if retry.Pause(ctx, resolveTime/10) != nil {
 			return
 		}
 	}
 	c.Fail(unix.ENOENT)
 }
 
-// getKey reports false if the key has gone from where it was found.
-func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.Caller, creates bool) bool {
+// keyMoves reports whether this kernel has a key whose object is moving. A lookup must not wait for that while it has
+// a claim, which would delay the move.
+func (s *Service) keyMoves(k *kind, key int32) bool {
+	identifier, here := k.find(key)
+	return here && s.places.moveOf(object{k.name, identifier}).Phase != ""
+}
+
+// getKey is not done if the key has gone from where it was found, or its object is moving.
+func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.Caller,
+	creates bool) (done, moving bool) {
 	var found names.Found
 	var err error
 	if creates {
@@ -54,6 +71,9 @@ func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.C
 	case err != nil:
 		s.fail(ctx, c, err)
 	case found.Node == 0 || found.Node == s.host.Self:
+		if _, here := k.find(c.Int(0)); found.Node != 0 && !here || s.keyMoves(k, c.Int(0)) {
+			return false, here
+		}
 		if creates {
 			s.create(ctx, c, k)
 		}
@@ -62,11 +82,11 @@ func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.C
 	default:
 		reply, err := s.ask(ctx, found.Node, methodTry, s.newRequest(c, who))
 		if err != nil && s.host.Life(found.Node).Err() != nil || reply.GetValue() == -int64(unix.ENOENT) {
-			return false
+			return false, reply.GetMoved()
 		}
 		s.conclude(ctx, c, reply, err, 0)
 	}
-	return true
+	return true, false
 }
 
 // create has the caller's kernel go on with a call that may make an object, with an identifier of this node. It
@@ -79,11 +99,7 @@ func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
 	case <-ctx.Done():
 		return
 	}
-	// Below the node come 9 bits that the kernel takes as they are, and 15 where it begins to look for a free index
-	// (ipc_idr_alloc in ipc/util.c); it has 32,000 objects at most. So an identifier comes again after 2^18 others.
-	const turns, indexBits = 1 << 9, 15
-	k.made++
-	next := uint32(s.host.Self)<<call.HomeShift | k.made%turns<<indexBits | k.made/turns%turns
+	next := s.next(ctx, k)
 	taken := func() bool { return k.nextID() < 0 }
 	if !taken() { // root has chosen one, as criu(8) does, or the previous daemon has
 		c.ContinueUntil(ctx, gate.NoLimit, taken) // the claim of a key must outlast its creation

@@ -33,6 +33,22 @@ func (s *Service) settle(ctx context.Context, r *Request) (*Reply, error) {
 	return s.ledger.settle(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r)
 }
 
+// admit is places.enter for the object of an operation. If leave is nil, it returns the reply or an error.
+func (s *Service) admit(ctx context.Context, o *operation,
+	cancel context.CancelFunc) (leave func(), moved *Reply, err error) {
+	k := s.kindOf(o.nr)
+	if o.nr == k.get {
+		if s.keyMoves(k, int32(o.args[0])) {
+			return nil, &Reply{Done: true, Value: -int64(unix.ENOENT), Moved: true}, nil
+		}
+		return func() {}, nil, nil
+	}
+	if leave, err = s.places.enter(ctx, object{k.name, int32(o.args[0])}, cancel); leave == nil && err == nil {
+		moved = &Reply{Done: true, Value: -int64(unix.EINVAL), Moved: true}
+	}
+	return leave, moved, err
+}
+
 // execute makes one attempt of a call, and completes j for it. If ctx ends while it waits, it is not done.
 func (s *Service) execute(ctx context.Context, r *Request, j job) (reply *Reply, err error) {
 	from := ics.Caller(ctx).Node
@@ -42,6 +58,19 @@ func (s *Service) execute(ctx context.Context, r *Request, j job) (reply *Reply,
 	}
 	if err := s.undo.unchecked.await(ctx, from); err != nil {
 		return nil, err
+	}
+	var cancel context.CancelFunc
+	if j.wait { // if the object moves, the caller repeats the call
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+	}
+	leave, moved, err := s.admit(ctx, o, cancel)
+	if leave == nil {
+		return moved, err
+	}
+	defer leave()
+	if o.nr == unix.SYS_SEMCTL { // the set may have arrived meanwhile, and its size matters
+		o, _ = newOperation(r)
 	}
 	if j.partial && !s.admitsPartial(o, r) {
 		return &Reply{Refused: true}, nil

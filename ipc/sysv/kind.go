@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
-	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
 )
@@ -60,28 +59,32 @@ func placeOf(nr int) (place int, ok bool) {
 }
 
 func (s *Service) kindOf(nr int) *kind {
-	place, _ := placeOf(nr)
+	if nr == unix.SYS_MSGSND || nr == unix.SYS_MSGRCV {
+		return s.kinds[queues]
+	}
+	place, _ := placeOf(nr) // semaphores for the other operations
 	return s.kinds[place]
 }
 
-func newKinds(self id.Node, tables *names.Service) (kinds [3]*kind) {
+func newKinds(tables *names.Service) (kinds [3]*kind) {
 	for i, l := range layouts() {
 		// From anywhere: identifiers of this node's last boot may be around.
 		k := &kind{layout: l, turn: make(chan struct{}, 1), made: rand.Uint32()}
 		inherited := l.nextID()
 		k.keys = tables.Table(l.name, names.Source{
+			Moves: true,
 			Local: func(name string) ([]byte, bool) {
 				if len(name) != len(keyName(0)) {
 					return nil, false
 				}
 				identifier, ok := l.find(int32(binary.BigEndian.Uint32([]byte(name))))
-				return nil, ok && call.Home(identifier) == self
+				return nil, ok && call.Home(identifier) != 0
 			},
 			List: func() ([]string, error) {
 				if inherited >= 0 && l.nextID() == inherited {
 					return nil, errors.New("a call that the previous daemon has continued may still create a key")
 				}
-				return l.keysOf(self)
+				return l.sharedKeys()
 			}})
 		kinds[i] = k
 	}
@@ -99,11 +102,11 @@ func (l layout) nextID() int64 {
 	return column(text, 0)
 }
 
-// keysOf returns the names of the keys in this kernel whose objects have a home node.
-func (l layout) keysOf(home id.Node) (keys []string, _ error) {
+// sharedKeys returns the names of the keys in this kernel whose objects have a home node.
+func (l layout) sharedKeys() (keys []string, _ error) {
 	text, err := os.ReadFile("/proc/sysvipc/" + l.name)
 	for line := range bytes.Lines(text) {
-		if key := int32(column(line, 0)); key != unix.IPC_PRIVATE && call.Home(int32(column(line, columnID))) == home {
+		if key := int32(column(line, 0)); key != unix.IPC_PRIVATE && call.Home(int32(column(line, columnID))) != 0 {
 			keys = append(keys, keyName(key))
 		}
 	}

@@ -33,6 +33,7 @@ const (
 	columnCount                                   = 3 // of sem
 	columnBytes, columnMessages, columnLastSender = 3, 4, 5
 	columnSize, columnResident, columnSwapped     = 3, 14, 15
+	columnCreator                                 = 4        // of shm
 	columnLastUser, columnAttached, columnTime    = 5, 6, 11 // of shm, too
 )
 
@@ -60,7 +61,9 @@ func withColumn(line []byte, n int, v int64) []byte {
 func (s *Service) lines(ctx context.Context, k *kind) (lines [][]byte, err error) {
 	text, err := os.ReadFile("/proc/sysvipc/" + k.name)
 	for line := range bytes.Lines(text) {
-		if line = s.correctLine(ctx, k, line); line != nil {
+		if s.places.hides(object{k.name, int32(column(line, columnID))}) {
+			continue
+		} else if line = s.correctLine(ctx, k, line); line != nil {
 			lines = append(lines, line)
 		} else if ctx.Err() != nil { // its attachments could not be counted
 			return nil, context.Cause(ctx)
@@ -73,7 +76,7 @@ func (s *Service) lines(ctx context.Context, k *kind) (lines [][]byte, err error
 func (s *Service) listHere(ctx context.Context, r *Request) (*Reply, error) {
 	lines, err := s.lines(ctx, s.kindOf(int(r.GetNr())))
 	return &Reply{Out: bytes.Join(slices.DeleteFunc(lines, func(line []byte) bool {
-		return call.Home(int32(column(line, columnID))) != s.host.Self
+		return call.Home(int32(column(line, columnID))) == 0
 	}), nil)}, err
 }
 

@@ -3,6 +3,8 @@ package sysv
 import (
 	"context"
 	"fmt"
+	"path/filepath"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -10,6 +12,7 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/ipc/names"
 )
@@ -34,6 +37,16 @@ type Segments interface {
 	Knows(identifier int32) bool
 	// Correct puts right what the kernel has said, and reports whether the segment exists.
 	Correct(ctx context.Context, identifier int32, d *unix.SysvShmDesc) bool
+
+	// Export fails unless this node has all pages of a segment, and only the processes of a job have it attached.
+	Export(ctx context.Context, identifier int32, job []int32, dryRun bool) error
+	// ReadNext returns the first data of an exported segment at or after an offset. There is none at the end.
+	ReadNext(identifier int32, from int64) (at int64, data []byte, _ error)
+	// Import fills a new segment. d describes the original, and next calls ReadNext on its node.
+	Import(ctx context.Context, identifier int32, d *unix.SysvShmDesc,
+		next func(from int64) (at int64, data []byte, _ error)) error
+	// Forget gives up all references to a segment that has left.
+	Forget(identifier int32)
 }
 
 // Service is both sides: that of this node's callers, and that of the home.
@@ -52,17 +65,22 @@ type Service struct {
 	refusals refusals
 	creators creators
 	clock    clock
+	places   places
+	moving   sync.Map // has the objects that lockMove has locked
 }
 
 // New takes the calls of System V, but for shmat(2) and shmdt(2). Run closes the launcher.
 func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segments) (s *Service, err error) {
-	s = &Service{host: h, kinds: newKinds(h.Self, tables), segments: segments, clock: newClock(),
+	s = &Service{host: h, kinds: newKinds(tables), segments: segments, clock: newClock(),
 		guests: guests{all: map[int32]*guest{}}}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.deputies.last = &s.last
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
 	if err = s.deputies.open(launcher); err == nil {
 		err = s.inherit()
+	}
+	if err == nil {
+		err = s.places.open(h.Self, filepath.Join(keeper.RunDir, "sysv.places"))
 	}
 	if err == nil {
 		err = s.watched.open()
@@ -96,6 +114,7 @@ func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segmen
 	h.API.Handle(api.MethodBeginUndo, api.Limited(true, api.Answers(s.undo.beginTransfer)))
 	h.API.Handle(api.MethodPendingUndo, api.Limited(true, api.Answers(s.undo.pendingTransfer)))
 	h.API.Handle(api.MethodEndUndo, api.Limited(true, api.Answers(s.undo.endTransfer)))
+	s.handleMoves()
 	return s, nil
 }
 
@@ -105,7 +124,10 @@ const methodSettleLate = methodSettle + "Late"
 
 // Run serves until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
+	var tasks sync.WaitGroup
+	tasks.Go(func() { s.learnAway(ctx) })
 	s.resume(ctx)
+	tasks.Go(func() { s.resolve(ctx) })
 	for retry.Pause(ctx, sweepTime) == nil {
 		if before := time.Now().Add(-keptTime); !s.host.FencedSince(before) { // see methodSettleLate
 			s.ledger.sweep(before)
@@ -113,8 +135,10 @@ func (s *Service) Run(ctx context.Context) error {
 		s.watched.sweep()
 		s.last.sweep()
 		s.indexes.sweep()
+		s.sweepPlaces()
 	}
 	s.undo.close()
+	tasks.Wait()
 	s.deputies.launcher.Close()
 	return nil
 }

@@ -161,6 +161,7 @@ type Reply struct {
 	Value         int64                  `protobuf:"zigzag64,2,opt,name=value,proto3" json:"value,omitempty"` // an error number if it is below 0
 	Out           []byte                 `protobuf:"bytes,3,opt,name=out,proto3" json:"out,omitempty"`
 	Refused       bool                   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"` // it is not done, because it needs complete credentials
+	Moved         bool                   `protobuf:"varint,60,opt,name=moved,proto3" json:"moved,omitempty"`    // it was not made, because the object may be on another node; value is -EINVAL
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -219,6 +220,13 @@ func (x *Reply) GetOut() []byte {
 func (x *Reply) GetRefused() bool {
 	if x != nil {
 		return x.Refused
+	}
+	return false
+}
+
+func (x *Reply) GetMoved() bool {
+	if x != nil {
+		return x.Moved
 	}
 	return false
 }
@@ -345,12 +353,13 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x03gid\x18\n" +
 	" \x01(\rR\x03gid\x12\x16\n" +
 	"\x06groups\x18\v \x03(\rR\x06groups\x12\x12\n" +
-	"\x04caps\x18\f \x01(\x04R\x04caps\"]\n" +
+	"\x04caps\x18\f \x01(\x04R\x04caps\"s\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x12R\x05value\x12\x10\n" +
 	"\x03out\x18\x03 \x01(\fR\x03out\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\bR\arefused\"I\n" +
+	"\arefused\x18\x04 \x01(\bR\arefused\x12\x14\n" +
+	"\x05moved\x18< \x01(\bR\x05moved\"I\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"ssi/cluster/iod"
 	"ssi/internal/api"
+	"ssi/internal/call"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
@@ -141,7 +143,11 @@ func (u *undo) giveUp(ctx context.Context, of api.Undo) (all []sys.Adjustment, e
 // list serves api.MethodListUndo, for a process that has arrived on this node.
 func (u *undo) list(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
 	err = u.asDeputy(ctx, of.PID, func(do sys.Semop) { all, _ = do.List() })
-	return all, err
+	// Calls on a set that has moved here still go to the deputy.
+	return slices.DeleteFunc(all, func(a sys.Adjustment) bool {
+		home := call.Home(int32(a.Set))
+		return home != 0 && home != u.host.Self
+	}), err
 }
 
 // asDeputy calls f as the deputy of a process that runs on this node, if it has one.

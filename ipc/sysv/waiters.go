@@ -70,7 +70,7 @@ func counts(nr int, command int32) bool {
 func (s *Service) awaitWaiters(ctx context.Context, set int32) bool {
 	ctx, cancel := s.host.WithTimeout(ctx, countTime)
 	defer cancel()
-	_, err := iod.All(s.host, func(n id.Node) (struct{}, error) {
+	await := func(n id.Node) (struct{}, error) {
 		var missing []uint64
 		for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) {
 			var now Calls
@@ -84,7 +84,11 @@ func (s *Service) awaitWaiters(ctx context.Context, set int32) bool {
 			}
 		}
 		return struct{}{}, context.Cause(ctx)
-	})
+	}
+	_, err := iod.All(s.host, await)
+	if err == nil && call.Home(set) != s.host.Self { // it has moved here, and local callers use deputies, too
+		_, err = await(s.host.Self)
+	}
 	if err != nil {
 		s.host.Log.Warn("the waiters of a semaphore cannot be counted", "op", "sysv", "set", set, "err", err)
 	}
