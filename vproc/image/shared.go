@@ -88,7 +88,7 @@ func (s *Snapshot) takeShared(a area) error {
 	} else if err != nil {
 		return err
 	}
-	if s.leases = append(s.leases, held); s.InJob() && held.Home == s.set.node {
+	if s.leases = append(s.leases, held); s.InJob() && held.Home == s.set.node && !leavesWithJob(&held) {
 		return errors.New("the shared memory is stored on this node")
 	}
 	i := slices.IndexFunc(s.Inodes, func(in *Inode) bool { return in.is(held) })
@@ -110,7 +110,9 @@ func (s *Snapshot) takeShared(a area) error {
 
 // findShared opens the file that this node has for an object.
 func (r *Restorer) findShared(in *Inode) (int, error) {
-	switch {
+	switch err := r.fetchSegment(in); {
+	case err != nil:
+		return -1, err
 	case r.move == nil:
 		return -1, errors.New("the image belongs to a migration and cannot be restored as a checkpoint")
 	case r.DryRun || r.Provisional: // to join would stop the processes at its home

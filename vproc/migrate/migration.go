@@ -317,6 +317,9 @@ func (t *target) restoreCommitted(r *image.Restorer, p *inject.Process, stored b
 
 // run resumes the copy after the commit.
 func (t *target) run(p *inject.Process) error {
+	if err := image.CommitSegments(t.engine.ctx, p.PID); err != nil {
+		return err
+	}
 	if !t.atHome {
 		if t.record == nil { // after Publish, the next rexecd would neither revert nor resume a parked task
 			p.Bind()
