@@ -85,6 +85,10 @@ type pass struct {
 	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
 	network  id.Node            // has the jobs with sockets, which may expect each other at 127.0.0.1
 
+	lastTarget id.Node          // of the last job that has moved
+	objects    map[string]error // the outcomes of moveObjects, by name
+	forced     bool             // the jobs that stay are given up
+
 	separate  bool             // see api.SurveyParams
 	sharedTmp map[id.Node]bool // api.Survey.SharedTmp of the nodes that have been surveyed
 }
@@ -105,12 +109,19 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 			_ = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) // the result has the first reason
 		}
 	}
+	p.forced = true
+	if survey, err := p.survey(ctx, node); err == nil && p.moveObjects(ctx, survey) {
+		result.Objects = slices.DeleteFunc(result.Objects, func(name string) bool {
+			err, tried := p.objects[name]
+			return tried && err == nil
+		})
+	}
 	return result, nil
 }
 
 func (d *Drainer) newPass(node id.Node) *pass {
 	return &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
-		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}}
+		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}, objects: map[string]error{}}
 }
 
 // run migrates jobs until none is left that can move.
@@ -125,6 +136,7 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 			tried = p.try(ctx, job) || tried
 		}
 		if p.DryRun {
+			p.moveObjects(ctx, survey)
 			survey.Jobs = slices.DeleteFunc(survey.Jobs, func(j api.Job) bool {
 				return p.failures[j.PID] == nil && j.Kind != api.JobIdleLogin
 			})
@@ -162,12 +174,15 @@ func (p *pass) checkTempFiles(ctx context.Context, job api.Job, to id.Node) erro
 	return nil
 }
 
-// settle returns the result once it is empty, or after settleTime.
+// settle moves the System V objects, and returns the result once it is empty, or after settleTime.
 func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 	patience, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
 	for {
 		survey, err := p.survey(ctx, p.node)
+		if err == nil && p.moveObjects(ctx, survey) {
+			survey, err = p.survey(ctx, p.node)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -178,7 +193,7 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 }
 
 func (p *pass) result(s api.Survey) *Result {
-	r := &Result{Objects: s.Objects}
+	r := &Result{Objects: p.remainingObjects(s)}
 	for _, job := range s.Jobs {
 		if job.Kind == api.JobIdleLogin {
 			r.Logins = append(r.Logins, job)
@@ -272,6 +287,9 @@ func (p *pass) toAny(ctx context.Context, job api.Job, adopt bool, first id.Node
 	}
 	for _, to := range targets {
 		err := p.migrate(ctx, job, p.node, to, job.PIDs, adopt)
+		if err == nil {
+			p.lastTarget = to
+		}
 		if err == nil && job.Network {
 			p.network = cmp.Or(p.network, to)
 		}
@@ -322,6 +340,11 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 			return err
 		}
 	}
+	if from == p.node {
+		if err := p.recallObjects(ctx, to, false); err != nil && !p.Force {
+			return err
+		}
+	}
 	var done api.Migrated
 	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: api.MigrateProcess{
 		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun}}, &done)
@@ -342,6 +365,10 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 	if err := d.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
 		return nil, err
 	}
+	var recalled error
+	if info, _ := status.Find(node); info.Works() {
+		recalled = d.newPass(node).recallObjects(ctx, node, true)
+	}
 	for _, host := range status.Nodes {
 		if host.Node == node || !host.Works() || host.Role == api.RoleWitness {
 			continue
@@ -358,6 +385,11 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 				retry.Pause(ctx, refillPause) != nil {
 				break
 			}
+		}
+	}
+	if recalled != nil && len(elsewhere) == 0 { // otherwise the jobs have the reason
+		if err := d.newPass(node).recallObjects(ctx, node, true); err != nil {
+			return nil, err
 		}
 	}
 	return elsewhere, context.Cause(ctx)

@@ -12,6 +12,7 @@ import (
 
 	"ssi/cluster/ics"
 	"ssi/internal/api"
+	"ssi/internal/call"
 	"ssi/internal/ctxnode"
 	"ssi/internal/errno"
 	"ssi/internal/id"
@@ -34,6 +35,8 @@ func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 		all, err := s.rexec.MigrateTogether(ctx, api.Peer{}, m.MigrateProcess)
 		return api.Migrated{With: all}, err
 	}))
+	forwardToIOD(t, local, api.MethodFetchSysV, func(p api.FetchSysV) id.Node { return p.Node })
+	forwardToIOD(t, local, api.MethodRecallSysV, func(p api.RecallSysV) id.Node { return p.Node })
 	local.Handle(api.MethodSurvey, api.Limited(true, api.Answers(
 		func(ctx context.Context, p api.SurveyParams) (api.Survey, error) {
 			return ics.CallJSON[api.Survey](ctx, t, p.Node, api.MethodSurvey, p)
@@ -54,6 +57,28 @@ func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 	}))
 }
 
+// forwardToIOD makes the local socket pass root's requests for a method to iod on the node that they name.
+func forwardToIOD[P any](t *ics.Transport, local *api.Server, method string, node func(P) id.Node) {
+	t.Handle(method, ics.JSON(func(ctx context.Context, p P) (none struct{}, _ error) {
+		if _, err := os.Stat(keeper.IODSocket); err != nil {
+			return none, errno.New(errno.NotFound, "", 0, "the node has no iod")
+		}
+		return none, api.Ask(ctx, keeper.IODSocket, method, p, nil)
+	}))
+	local.Handle(method, api.With(func(ctx context.Context, c *api.Call, p P) error {
+		if !c.Peer.Root() {
+			return errno.New(errno.Permission, c.Method, 0, "only root may do this")
+		}
+		ctx, cancel := context.WithTimeout(ctx, migrateFromTimeout)
+		defer cancel()
+		none, err := ics.CallJSON[struct{}](ctx, t, node(p), method, p)
+		if err != nil {
+			return err
+		}
+		return c.Reply(none)
+	}))
+}
+
 // survey lists what would end with this node.
 func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Survey, err error) {
 	all, err := s.userProcesses()
@@ -64,7 +89,7 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if err := s.surveyTempFiles(&survey, all); err != nil {
 		return survey, fmt.Errorf("list the temporary files: %w", err)
 	}
-	if survey.Objects, err = ipcObjects(ctx); err != nil {
+	if survey.Objects, survey.SysV, err = ipcObjects(ctx); err != nil {
 		return survey, fmt.Errorf("list the IPC objects: %w", err)
 	}
 	served, err := s.rexec.Served(ctx)
@@ -152,9 +177,9 @@ func servesCluster(p *jobs.Process) bool {
 }
 
 // ipcObjects names the IPC objects that this node stores.
-func ipcObjects(ctx context.Context) (names []string, err error) {
+func ipcObjects(ctx context.Context) (names []string, movable []api.SysVObject, err error) {
 	if _, err := os.Stat(keeper.IODSocket); err != nil {
-		return nil, nil //nolint:nilerr // this node has no iod
+		return nil, nil, nil //nolint:nilerr // this node has no iod
 	}
 	var sysv api.SysVObjects
 	var shm api.ShmFiles
@@ -162,12 +187,13 @@ func ipcObjects(ctx context.Context) (names []string, err error) {
 	for method, reply := range map[string]any{api.MethodSysV: &sysv, api.MethodShmFiles: &shm,
 		api.MethodQueues: &queues} {
 		if err := api.Ask(ctx, keeper.IODSocket, method, struct{}{}, reply); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
-	kinds := map[string]string{"sem": "semaphore set", "msg": "message queue", "shm": "shared memory segment"}
 	for _, o := range sysv.Objects {
-		names = append(names, fmt.Sprintf("System V %s %d", kinds[o.Kind], o.ID))
+		if names = append(names, o.Name()); call.Home(o.ID) != 0 {
+			movable = append(movable, o)
+		}
 	}
 	for _, f := range shm.Files {
 		names = append(names, fmt.Sprintf("file %q", "/dev/shm/"+f.Name))
@@ -175,5 +201,5 @@ func ipcObjects(ctx context.Context) (names []string, err error) {
 	for _, q := range queues.Queues {
 		names = append(names, fmt.Sprintf("POSIX message queue %q", q.Name))
 	}
-	return names, nil
+	return names, movable, nil
 }

@@ -24,6 +24,8 @@ type Survey struct {
 	Jobs    []Job    `json:"jobs,omitempty"`
 	Objects []string `json:"objects,omitempty"` // IPC objects, and what the node serves to migrated processes
 
+	SysV []SysVObject `json:"sysv,omitempty"` // those of Objects that MethodFetchSysV may be able to move
+
 	SharedTmp bool `json:"shared_tmp,omitempty"` // the node has the cluster's /tmp
 }
 
