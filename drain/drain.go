@@ -174,7 +174,7 @@ func (p *pass) checkTempFiles(ctx context.Context, job api.Job, to id.Node) erro
 	return nil
 }
 
-// settle moves the System V objects, and returns the result once it is empty, or after settleTime.
+// settle moves the IPC objects, and returns the result once it is empty, or after settleTime.
 func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 	patience, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()

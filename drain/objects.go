@@ -14,9 +14,10 @@ import (
 // System V objects leave a node after its jobs, and return before them: a process on the node that has created a
 // semaphore set or message queue can use it only while it is there. Attached segments move with their job.
 
-// moveObjects moves the System V objects of a survey, unless jobs stay. It reports whether it has tried any.
+// moveObjects moves the System V objects and /dev/shm files of a survey, unless jobs stay. It reports whether it has
+// tried any.
 func (p *pass) moveObjects(ctx context.Context, s api.Survey) (tried bool) {
-	var leaving []int32 // in a dry run, they still have their segments attached
+	var leaving []int32 // in a dry run, they still have their segments and files
 	for _, job := range s.Jobs {
 		switch {
 		case job.Kind == api.JobIdleLogin:
@@ -28,15 +29,14 @@ func (p *pass) moveObjects(ctx context.Context, s api.Survey) (tried bool) {
 			return false
 		}
 	}
-	if len(s.SysV) == 0 {
+	if len(s.SysV)+len(s.Shm) == 0 {
 		return false
 	}
-	targets, err := p.targets(ctx, p.lastTarget)
-	for _, o := range s.SysV {
-		failed := err
+	targets, noTargets := p.targets(ctx, p.lastTarget)
+	move := func(name, method string, params func(to id.Node) any) {
+		failed := noTargets
 		for _, to := range targets {
-			err := p.Call(ctx, api.MethodFetchSysV, api.FetchSysV{Node: to, From: p.node, Kind: o.Kind, ID: o.ID,
-				DryRun: p.DryRun, Job: leaving}, nil)
+			err := p.Call(ctx, method, params(to), nil)
 			if err == nil {
 				failed = nil
 				break
@@ -45,7 +45,17 @@ func (p *pass) moveObjects(ctx context.Context, s api.Survey) (tried bool) {
 			}
 			failed = cmp.Or(failed, withoutOrigin(err))
 		}
-		p.objects[o.Name()] = failed
+		p.objects[name] = failed
+	}
+	for _, o := range s.SysV {
+		move(o.Name(), api.MethodFetchSysV, func(to id.Node) any {
+			return api.FetchSysV{Node: to, From: p.node, Kind: o.Kind, ID: o.ID, DryRun: p.DryRun, Job: leaving}
+		})
+	}
+	for _, name := range s.Shm {
+		move(api.ShmObject(name), api.MethodMoveShm, func(to id.Node) any {
+			return api.ShmMove{Node: p.node, To: to, Name: name, DryRun: p.DryRun, PIDs: leaving}
+		})
 	}
 	return true
 }

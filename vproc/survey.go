@@ -1,6 +1,7 @@
 package vproc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -37,6 +38,7 @@ func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 	}))
 	forwardToIOD(t, local, api.MethodFetchSysV, func(p api.FetchSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodRecallSysV, func(p api.RecallSysV) id.Node { return p.Node })
+	forwardToIOD(t, local, api.MethodMoveShm, func(p api.ShmMove) id.Node { return p.Node })
 	local.Handle(api.MethodSurvey, api.Limited(true, api.Answers(
 		func(ctx context.Context, p api.SurveyParams) (api.Survey, error) {
 			return ics.CallJSON[api.Survey](ctx, t, p.Node, api.MethodSurvey, p)
@@ -89,7 +91,7 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if err := s.surveyTempFiles(&survey, all); err != nil {
 		return survey, fmt.Errorf("list the temporary files: %w", err)
 	}
-	if survey.Objects, survey.SysV, err = ipcObjects(ctx); err != nil {
+	if err := surveyIPC(ctx, &survey); err != nil {
 		return survey, fmt.Errorf("list the IPC objects: %w", err)
 	}
 	served, err := s.rexec.Served(ctx)
@@ -176,30 +178,29 @@ func servesCluster(p *jobs.Process) bool {
 		p.Parent > 1 && keeper.RoleOf(int(p.Parent)) != "" || proc.Program(int(p.PID)) == "memfd:"+proc.StandIn
 }
 
-// ipcObjects names the IPC objects that this node stores.
-func ipcObjects(ctx context.Context) (names []string, movable []api.SysVObject, err error) {
+// surveyIPC adds the IPC objects that this node stores.
+func surveyIPC(ctx context.Context, survey *api.Survey) error {
 	if _, err := os.Stat(keeper.IODSocket); err != nil {
-		return nil, nil, nil //nolint:nilerr // this node has no iod
+		return nil //nolint:nilerr // this node has no iod
 	}
 	var sysv api.SysVObjects
 	var shm api.ShmFiles
 	var queues api.Queues
-	for method, reply := range map[string]any{api.MethodSysV: &sysv, api.MethodShmFiles: &shm,
-		api.MethodQueues: &queues} {
-		if err := api.Ask(ctx, keeper.IODSocket, method, struct{}{}, reply); err != nil {
-			return nil, nil, err
-		}
+	if err := cmp.Or(api.Ask(ctx, keeper.IODSocket, api.MethodSysV, struct{}{}, &sysv),
+		api.Ask(ctx, keeper.IODSocket, api.MethodShmFiles, api.ListShm{AllTypes: true}, &shm),
+		api.Ask(ctx, keeper.IODSocket, api.MethodQueues, struct{}{}, &queues)); err != nil {
+		return err
 	}
 	for _, o := range sysv.Objects {
-		if names = append(names, o.Name()); call.Home(o.ID) != 0 {
-			movable = append(movable, o)
+		if survey.Objects = append(survey.Objects, o.Name()); call.Home(o.ID) != 0 {
+			survey.SysV = append(survey.SysV, o)
 		}
 	}
 	for _, f := range shm.Files {
-		names = append(names, fmt.Sprintf("file %q", "/dev/shm/"+f.Name))
+		survey.Objects, survey.Shm = append(survey.Objects, api.ShmObject(f.Name)), append(survey.Shm, f.Name)
 	}
 	for _, q := range queues.Queues {
-		names = append(names, fmt.Sprintf("POSIX message queue %q", q.Name))
+		survey.Objects = append(survey.Objects, fmt.Sprintf("POSIX message queue %q", q.Name))
 	}
-	return names, movable, nil
+	return nil
 }

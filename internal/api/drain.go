@@ -25,6 +25,7 @@ type Survey struct {
 	Objects []string `json:"objects,omitempty"` // IPC objects, and what the node serves to migrated processes
 
 	SysV []SysVObject `json:"sysv,omitempty"` // those of Objects that MethodFetchSysV may be able to move
+	Shm  []string     `json:"shm,omitempty"`  // likewise, the names for MethodMoveShm
 
 	SharedTmp bool `json:"shared_tmp,omitempty"` // the node has the cluster's /tmp
 }

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"fmt"
+
 	"ssi/internal/id"
 	"ssi/internal/sys"
 )
@@ -15,7 +17,8 @@ const (
 	// MethodEndShm gives the names to the copies, or keeps the files here: ShmMove → nothing. Without a token, it
 	// keeps the undecided files of all other callers.
 	MethodEndShm = "ssi.ipc.EndShm"
-	// MethodMoveShm moves a file that no process uses: ShmMove → nothing.
+	// MethodMoveShm moves a file that no process uses: ShmMove → nothing. The local socket forwards it to iod on
+	// ShmMove.Node.
 	MethodMoveShm = "ssi.ipc.MoveShm"
 )
 
@@ -28,11 +31,23 @@ func ShmCopyLabel(token string, name []byte) []byte { return append([]byte(token
 // ShmMove has the parameters of those methods.
 type ShmMove struct {
 	Token  string  `json:"token,omitempty"`  // unique to the move; it has no slash
-	PIDs   []int   `json:"pids,omitempty"`   // the job, for MethodReserveShm
+	PIDs   []int32 `json:"pids,omitempty"`   // the job, for MethodReserveShm
 	To     id.Node `json:"to,omitempty"`     // for MethodSealShm and MethodMoveShm
 	Commit bool    `json:"commit,omitempty"` // for MethodEndShm
-	Name   string  `json:"name,omitempty"`   // for MethodMoveShm
+
+	// These are for MethodMoveShm. In a dry run, the processes in PIDs may use the file.
+	Node   id.Node `json:"node,omitempty"`
+	Name   string  `json:"name,omitempty"`
+	DryRun bool    `json:"dry_run,omitempty"`
 }
+
+// ListShm has the parameters of MethodShmFiles.
+type ListShm struct {
+	AllTypes bool `json:"all_types,omitempty"` // not only regular files
+}
+
+// ShmObject returns the words for a name in /dev/shm in Survey.Objects.
+func ShmObject(name string) string { return fmt.Sprintf("file %q", "/dev/shm/"+name) }
 
 // JobShmFile is a named file that all nodes see, and that a job has open or mapped on its home node.
 type JobShmFile struct {

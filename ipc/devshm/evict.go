@@ -33,17 +33,19 @@ func (s *Server) move(ctx context.Context, p api.ShmMove) (none struct{}, err er
 		}
 	}
 	if c == nil {
-		return none, errno.New(errno.NotFound, "", 0, "this node stores no such regular file")
+		return none, errors.New("it is not a regular file")
 	}
 	token := rand.Text()
-	if s.reserve([]*candidate{c}, token, 0, nil); c.Obstacle != "" {
+	if s.reserve([]*candidate{c}, token, 0, p.PIDs); c.Obstacle != "" {
 		return none, errors.New(c.Obstacle)
 	}
 	defer func() {
-		err = cmp.Or(err, s.decide(ctx, err == nil, func(d *departure) bool { return d.token == token }))
+		err = cmp.Or(err, s.decide(ctx, err == nil && !p.DryRun, func(d *departure) bool { return d.token == token }))
 	}()
 	reply, err := s.ask(ctx, p.To, &Request{Op: uint32(opCopies), Data: []byte(token)}) // earlier releases refuse
-	if err == nil {
+	if err == nil && p.DryRun {
+		return none, nil
+	} else if err == nil {
 		reply, err = s.ask(ctx, p.To, &Request{Op: uint32(fuse.Tmpfile), Node: fuse.Root,
 			Attr: &Attr{Mode: unix.S_IFREG}})
 	}

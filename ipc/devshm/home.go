@@ -185,7 +185,7 @@ func (s *Server) resolve(r *Request) error {
 	case fuse.Lookup, fuse.Create, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
 		valid = valid && name
 	case fuse.Tmpfile:
-		r.Name = nil
+		r.Name, valid = nil, true // in the root for a file that moves here
 	}
 	if !valid {
 		return unix.EINVAL

@@ -62,10 +62,10 @@ func filesOf(pid int) iter.Seq2[sys.FileID, string] {
 }
 
 // candidatesOf returns the candidates that some processes use.
-func (s *Server) candidatesOf(pids []int) (all []*candidate) {
+func (s *Server) candidatesOf(pids []int32) (all []*candidate) {
 	tmpfs, seen := identify(pathOf(s.tmpfs.root)).Device, map[sys.FileID]bool{}
 	for _, pid := range pids {
-		for file, link := range filesOf(pid) {
+		for file, link := range filesOf(int(pid)) {
 			var node uint64
 			if seen[file] {
 				continue
@@ -102,7 +102,7 @@ func (s *Server) serveReserve(_ context.Context, c *api.Call, p api.ShmMove) err
 
 // reserve begins the departures of the files that only some frozen processes and owner use. It gives the others an
 // obstacle.
-func (s *Server) reserve(all []*candidate, token string, owner int, frozen []int) {
+func (s *Server) reserve(all []*candidate, token string, owner int, frozen []int32) {
 	if len(all) == 0 {
 		return
 	}
@@ -126,7 +126,7 @@ func (s *Server) reserve(all []*candidate, token string, owner int, frozen []int
 	}
 	// Whoever opens a file after this search has begun disturbs its departure.
 	for _, pid := range proc.Others() {
-		if pid == owner || slices.Contains(frozen, pid) {
+		if pid == owner || slices.Contains(frozen, int32(pid)) {
 			continue
 		}
 		for file := range filesOf(pid) {

@@ -260,10 +260,10 @@ func (s *Server) run(ctx context.Context) error {
 }
 
 // files serves api.MethodShmFiles.
-func (s *Server) files(context.Context, struct{}) (all api.ShmFiles, _ error) {
+func (s *Server) files(_ context.Context, p api.ListShm) (all api.ShmFiles, _ error) {
 	all.Files = []api.ShmFile{}
 	if !s.absent() {
-		for _, n := range s.listShared(true) {
+		for _, n := range s.listShared(!p.AllTypes) {
 			a := n.GetAttr()
 			all.Files = append(all.Files, api.ShmFile{Name: string(n.GetName()), Size: a.GetSize(), UID: a.GetUid(),
 				Mode: a.GetMode() &^ unix.S_IFMT, Object: s.keyOf(a.GetNode()).Name})

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -105,4 +106,21 @@ head -c 1 /dev/shm/log; finish; for n in 2 3; do onnode $n localview ls /dev/shm
 				s.node, s.role, s.attribute), "^x"+strings.TrimSuffix(shmResult, "$")+"2\n$")
 		})
 	}
+}
+
+// TestDrainIdleShmFiles: files that nobody has open leave too. What cannot is named.
+func TestDrainIdleShmFiles(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, `cd /dev/shm; seq 500000 >data; chown nobody: data; chmod 4710 data; touch -d 2001-02-03 data
+truncate -s 5G sparse; echo end >>sparse; : >'two words'; mkdir dir; echo lost >dir/file`)
+	const describe = "cd /dev/shm; stat -c '%n %s %b %U %a %Y' data sparse two*; cksum data; tail -c 4 sparse"
+	before := c.Script(2, describe)
+	for _, drain := range []string{"ssi drain -n 2", "ssi drain 2"} {
+		c.Expect(nil, "! "+drain+" 2>/dev/null", `^Node 2 has file "/dev/shm/dir", which cannot move: .*regular.*\n$`)
+	}
+	c.Expect(nil, "rm -r /dev/shm/dir; ssi drain 2", "^Node 2 is drained.\n$")
+	testkit.Must(t, c.Crash(c.Context(), 2))
+	c.ExpectEqual("the files", c.Script(3, describe), before)
 }

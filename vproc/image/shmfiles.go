@@ -43,7 +43,7 @@ func (s *Set) shmFile(link, name string) (*api.JobShmFile, error) {
 	if s.shm.files == nil {
 		p, files := api.ShmMove{Token: s.shm.token}, []api.JobShmFile{}
 		for _, m := range s.members {
-			p.PIDs = append(p.PIDs, m.PID)
+			p.PIDs = append(p.PIDs, int32(m.PID))
 		}
 		if err := askIOD(context.Background(), api.MethodReserveShm, p, &files); err != nil &&
 			!errors.Is(err, errNoRole) {
