@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 )
 
 // Quick decides about a call for which nobody has to be asked; ok is false if it
@@ -38,7 +39,7 @@ func (m *Remote) quickProcess(r *call.Request, pid id.PID) (o call.Outcome, ok b
 		return call.Outcome{Continue: true}, true
 	case manner(r) == call.Refused:
 		return m.quickRefuse(r)
-	case m.settled(pid), m.ownThread(r, pid):
+	case m.settled(pid), m.ownThread(r, pid), m.ownZombie(r, pid):
 		return call.Outcome{Continue: true}, !r.SendsMigrate()
 	case m.nowhere(pid):
 		return absent(int(pid)), true
@@ -49,7 +50,22 @@ func (m *Remote) quickProcess(r *call.Request, pid id.PID) (o call.Outcome, ok b
 // ownThread reports whether pid is a thread of the caller. Those of a process that has moved here have numbers of
 // another node, which does not know them any more.
 func (m *Remote) ownThread(r *call.Request, pid id.PID) bool {
-	return pid.Home() != m.self && unix.Access(fmt.Sprintf("/proc/%d/task/%d", r.Caller.TID, pid), unix.F_OK) == nil
+	return pid.Home() != m.self && hasThread(r, pid)
+}
+
+// ownZombie reports whether pid is a child of the caller that has exited. It may have moved here with its parent, and
+// is then known to no other node.
+func (m *Remote) ownZombie(r *call.Request, pid id.PID) bool {
+	if pid.Home() == m.self || m.cfg.Transits.InTransit(pid) {
+		return false
+	}
+	child, _ := proc.RelativesOf(int32(pid))
+	return child.State == 'Z' && hasThread(r, id.PID(child.Parent))
+}
+
+// hasThread reports whether the caller's process has a thread.
+func hasThread(r *call.Request, tid id.PID) bool {
+	return unix.Access(fmt.Sprintf("/proc/%d/task/%d", r.Caller.TID, tid), unix.F_OK) == nil
 }
 
 // quickRefuse decides about a call that does not go across nodes, by the first
@@ -58,7 +74,7 @@ func (m *Remote) quickRefuse(r *call.Request) (o call.Outcome, ok bool) {
 	pids, _ := refusal(r)
 	for _, pid := range pids {
 		switch {
-		case m.native(pid):
+		case m.native(pid), m.ownThread(r, pid):
 		case m.nowhere(pid):
 			return absent(int(pid)), true
 		default:

@@ -57,7 +57,7 @@ func refusal(r *call.Request) (pids []id.PID, e unix.Errno) {
 func (m *Remote) refuse(ctx context.Context, r *call.Request) call.Outcome {
 	pids, e := refusal(r)
 	for _, pid := range pids {
-		if m.native(pid) {
+		if m.native(pid) || m.ownThread(r, pid) {
 			continue
 		}
 		if m.nowhere(pid) {
