@@ -11,6 +11,7 @@ import (
 const (
 	inetRequestSize, inetReplySize = 56, 72 // struct inet_diag_req_v2, struct inet_diag_msg
 
+	attrInetShutdown       = 8      // INET_DIAG_SHUTDOWN
 	attrOnlyV6, attrCgroup = 11, 21 // INET_DIAG_SKV6ONLY, INET_DIAG_CGROUP_ID
 )
 
@@ -20,6 +21,7 @@ type Inet struct {
 	Local     netip.AddrPort // an IPv4-mapped address appears as IPv4
 	OnlyV6    bool           // IPV6_V6ONLY
 	Interface uint32         // the index of the interface that the socket is bound to, or 0
+	Shutdown  uint8          // 1: it receives no more, 2: it sends no more, 3: both
 	UID       uint32
 	Inode     uint32 // 0 if the socket is closed
 	Cgroup    uint64 // the ID of the cgroup in which the socket was created
@@ -43,6 +45,20 @@ func FindTCP(local, remote netip.AddrPort) (found Inet, err error) {
 	copy(request[28:], remote.Addr().AsSlice())
 	binary.NativeEndian.PutUint64(request[48:], noCookie)
 	err = query(unix.Socket, request, false, func(b []byte) { parseInet(b, func(s Inet) { found = s }) })
+	return found, err
+}
+
+// FindUDP returns the UDP socket with a local port and an inode number, or the zero value.
+func FindUDP(open Opener, family uint8, port uint16, inode uint32) (found Inet, err error) {
+	request := inetRequest(family, unix.IPPROTO_UDP, allStates)
+	binary.BigEndian.PutUint16(request[8:], port)
+	err = query(open, request, true, func(b []byte) {
+		parseInet(b, func(s Inet) {
+			if s.Inode == inode {
+				found = s
+			}
+		})
+	})
 	return found, err
 }
 
@@ -80,6 +96,8 @@ func parseInet(b []byte, found func(Inet)) {
 		UID: u32(b, 64), Inode: u32(b, 68)}
 	for kind, value := range attributes(b[inetReplySize:]) {
 		switch {
+		case kind == attrInetShutdown && len(value) == 1:
+			s.Shutdown = value[0]
 		case kind == attrOnlyV6 && len(value) == 1:
 			s.OnlyV6 = value[0] != 0
 		case kind == attrCgroup && len(value) == 8:

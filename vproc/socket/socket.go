@@ -9,7 +9,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/sockdiag"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 )
 
 // ErrBusy is in the error about a state that a running program usually leaves soon.
@@ -42,7 +44,9 @@ func Look(fd int) (*State, error) {
 	s.Remote, _ = remote.MarshalBinary()
 	s.ReadShut = sys.Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
 	var err error
-	if !s.UDP() {
+	if s.UDP() {
+		s.WriteShut = isWriteShut(fd, family, local.Port())
+	} else {
 		err = s.lookAtTCP(fd)
 	}
 	if err == nil {
@@ -52,6 +56,19 @@ func Look(fd int) (*State, error) {
 		return nil, err
 	}
 	return s, s.checkHidden(fd)
+}
+
+// isWriteShut reports whether shutdown(2) has ended the output of a UDP socket. Unless it has ended the input too,
+// only sock_diag(7) tells that, and only if the socket has a port and the kernel has the module udp_diag.
+func isWriteShut(fd, family int, port uint16) bool {
+	const sendShutdown = 2
+	if both := sys.Events(fd, 0)&unix.POLLHUP != 0; both || port == 0 {
+		return both
+	}
+	open := func(family, kind, protocol int) (int, error) { return usock.Beside(fd, family, kind, protocol) }
+	inode, _ := sys.Inode(fd) // it is open
+	found, _ := sockdiag.FindUDP(open, uint8(family), port, uint32(inode))
+	return found.Shutdown&sendShutdown != 0
 }
 
 func (s *State) class() class {
@@ -185,7 +202,7 @@ func (s *State) start(fd int) (err error) {
 		err = s.Connection.start(fd, !s.PeerClosed)
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
-	case s.Ended:
+	case s.Ended, s.WriteShut:
 		_ = unix.Shutdown(fd, unix.SHUT_WR) // it says ENOTCONN, and does it
 	}
 	if s.ReadShut {
@@ -198,7 +215,8 @@ func (s *State) start(fd int) (err error) {
 func (s *State) Remainder() *State {
 	rest := &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Remote: s.Remote, Options: s.Options,
 		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended, Multipath: s.Multipath,
-		Connecting: s.Connecting, Detached: s.Detached, PeerClosed: s.PeerClosed, Sibling: s.Sibling}
+		Connecting: s.Connecting, Detached: s.Detached, PeerClosed: s.PeerClosed, Sibling: s.Sibling,
+		WriteShut: s.WriteShut}
 	if c := s.Connection; c != nil {
 		rest.Connection = &Connection{Written: c.Written[c.Sent:], WrittenAt: c.WrittenAt + c.Sent,
 			WriteShut: c.WriteShut}
