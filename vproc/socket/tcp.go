@@ -279,6 +279,12 @@ func (c *Connection) make(fd int, local, remote netip.AddrPort) error {
 	if _, err := binary.Decode(c.Window, binary.NativeEndian, &w); err != nil || int(c.Sent) > len(c.Written) {
 		return errors.New("the socket description is damaged")
 	}
+	if c.WriteShut && int(c.Sent) == len(c.Written) {
+		// The peer may have the FIN. Until start has sent that again, Linux drops all segments that acknowledge it,
+		// including those that would open the window.
+		w.Send = max(w.Send, c.Sent+1)
+		w.Largest = max(w.Largest, w.Send)
+	}
 	r := &repair{fd: fd, err: Deafen(fd)}
 	for _, room := range []int{unix.SO_RCVBUFFORCE, unix.SO_SNDBUFFORCE} { // until Start
 		r.do("enlarge the socket buffers",
