@@ -183,7 +183,9 @@ func (s *Steering) stay(l *leaving) {
 		_ = unix.Shutdown(l.fd, unix.SHUT_RD) // PID 1 may still have the shadow open
 	}
 	l.Hear(l.fd)
-	l.Probe(l.fd)
+	// The answer to the probe must not overtake the packets that have waited. If they overflowed the receive buffer,
+	// the peer would fall back behind that answer, and Linux would ignore its window updates (tcp_may_update_window).
+	defer l.Probe(l.fd)
 	if l.Sibling {
 		return
 	}
