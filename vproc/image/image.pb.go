@@ -113,6 +113,7 @@ type Process struct {
 	Job              []*Child               `protobuf:"bytes,62,rep,name=job,proto3" json:"job,omitempty"`                                                                                                          // from version 5 on: all processes of a job that the target adopts, including zombies
 	Ptys             []*Pty                 `protobuf:"bytes,64,rep,name=ptys,proto3" json:"ptys,omitempty"`                                                                                                        // of the job, in its first member
 	Stopped          bool                   `protobuf:"varint,63,opt,name=stopped,proto3" json:"stopped,omitempty"`                                                                                                 // by a signal; only in a job
+	StoppedBy        int32                  `protobuf:"varint,79,opt,name=stopped_by,json=stoppedBy,proto3" json:"stopped_by,omitempty"`                                                                            // that signal
 	Provisional      bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	VdsoText         []byte                 `protobuf:"bytes,70,opt,name=vdso_text,json=vdsoText,proto3" json:"vdso_text,omitempty"`                                                                                // the kernel's vDSO, unless the process has a copy: see vdsocopy.go
 	VdsoCopy         uint64                 `protobuf:"varint,71,opt,name=vdso_copy,json=vdsoCopy,proto3" json:"vdso_copy,omitempty"`                                                                               // from version 5 on: the address at which that copy ends
@@ -406,6 +407,13 @@ func (x *Process) GetStopped() bool {
 		return x.Stopped
 	}
 	return false
+}
+
+func (x *Process) GetStoppedBy() int32 {
+	if x != nil {
+		return x.StoppedBy
+	}
+	return 0
 }
 
 func (x *Process) GetProvisional() bool {
@@ -1566,7 +1574,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xfe\x0e\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\x9d\x0f\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1606,7 +1614,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"uses_tiles\x18= \x01(\bR\tusesTiles\x12\"\n" +
 	"\x03job\x18> \x03(\v2\x10.ssi.image.ChildR\x03job\x12\"\n" +
 	"\x04ptys\x18@ \x03(\v2\x0e.ssi.image.PtyR\x04ptys\x12\x18\n" +
-	"\astopped\x18? \x01(\bR\astopped\x12 \n" +
+	"\astopped\x18? \x01(\bR\astopped\x12\x1d\n" +
+	"\n" +
+	"stopped_by\x18O \x01(\x05R\tstoppedBy\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x12\x1b\n" +
 	"\tvdso_text\x18F \x01(\fR\bvdsoText\x12\x1b\n" +
 	"\tvdso_copy\x18G \x01(\x04R\bvdsoCopy\x12\x12\n" +

@@ -86,6 +86,6 @@ func (t *target) claimFifos() {
 // stopAgain makes the copy of a stopped process stop before it runs. A SIGCONT that follows it cancels that.
 func stopAgain(dump *image.Process) {
 	if dump.Stopped {
-		_ = unix.Kill(dump.PID(), unix.SIGSTOP) // fails only if it was killed
+		_ = unix.Kill(dump.PID(), dump.StopSignal()) // fails only if it was killed
 	}
 }
