@@ -25,9 +25,10 @@ func Compare(tid1, tid2, kind, fd1, fd2 int) (int, error) {
 	return [...]int{0, -1, 1, 1}[r], nil
 }
 
-// Watches reports whether what an epoll of a process watches under a descriptor is still the file of that.
-func Watches(pid, epoll, fd int) bool {
-	slot := [3]uint32{uint32(epoll), uint32(fd)}
+// Watches reports whether descriptor fd of a process is the file of a watch of its epoll: of the nth, from 0, that was
+// added under a number.
+func Watches(pid, epoll, number, nth, fd int) bool {
+	slot := [3]uint32{uint32(epoll), uint32(number), uint32(nth)}
 	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpEpoll, uintptr(fd),
 		uintptr(unsafe.Pointer(&slot)), 0)
 	return e == 0 && r == 0

@@ -13,7 +13,8 @@ import (
 	"ssi/vproc/socket"
 )
 
-// Values of an epoll are descriptor, events and data of each file that it watches.
+// Values of an epoll are descriptor, events and data of each file that it watches. A watch outlasts its descriptor
+// while the file has another. Renumbered has the same three values for each of those, and then that other descriptor.
 //
 // A watch with EPOLLONESHOT is disarmed after its event: it has no events, not even EPOLLHUP and EPOLLERR.
 // epoll_ctl(2) always adds those two, so the restore makes the watch fire once.
@@ -43,12 +44,19 @@ func describeEpoll(s *Snapshot, f *openFile) error {
 	if f.Passed {
 		return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
 	}
-	seen := map[uint64]bool{} // one descriptor can have named several files
+	seen := map[uint64]int{} // one descriptor can have named several files
 	for _, w := range watchesIn(f.info) {
-		if seen[w.fd] || !sys.Watches(s.p.PID, f.fd, int(w.fd)) {
-			return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", w.fd)
+		nth := seen[w.fd]
+		seen[w.fd]++
+		is := func(fd int) bool { return sys.Watches(s.p.PID, f.fd, int(w.fd), nth, fd) }
+		if !is(int(w.fd)) {
+			i := slices.IndexFunc(s.open, func(o *openFile) bool { return !o.Passed && is(o.fd) })
+			if i < 0 || w.disarmed() || int(w.fd) == f.fd {
+				return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", w.fd)
+			}
+			f.Renumbered = append(f.Renumbered, w.fd, w.events, w.data, uint64(s.open[i].fd))
+			continue
 		}
-		seen[w.fd] = true
 		if w.disarmed() {
 			if err := s.checkDisarmed(int(w.fd)); err != nil {
 				return err
@@ -83,8 +91,11 @@ func reopenEpoll(r *Restorer, _ *File) (int, error) {
 }
 
 func finishEpoll(r *Restorer, f *File, b *inject.Batch) error {
-	if len(f.Values)%3 != 0 {
+	if len(f.Values)%3 != 0 || len(f.Renumbered)%4 != 0 {
 		return ErrDamaged
+	}
+	for v := range slices.Chunk(f.Renumbered, 4) {
+		r.addRenumbered(b, f.first(), watch{v[0], v[1], v[2]}, v[3])
 	}
 	var disarmed []watch
 	for v := range slices.Chunk(f.Values, 3) {
@@ -95,6 +106,29 @@ func finishEpoll(r *Restorer, f *File, b *inject.Batch) error {
 		}
 	}
 	return r.addDisarmed(f.first(), disarmed, b)
+}
+
+// addRenumbered adds a watch while its file, which is open as fd, has its former descriptor again.
+func (r *Restorer) addRenumbered(b *inject.Batch, epoll int, w watch, fd uint64) {
+	const what = "renumber a descriptor for epoll"
+	spare, flags, used := r.tracer, 0, false
+	for _, f := range r.Files {
+		if closes, has := f.Descriptors[int32(w.fd)]; has {
+			if used = true; closes {
+				flags = unix.O_CLOEXEC
+			}
+		}
+	}
+	if used {
+		b.Call(what, unix.SYS_DUP3, w.fd, spare, 0)
+	}
+	b.Call(what, unix.SYS_DUP3, fd, w.fd, 0)
+	if w.set(b, epoll, unix.EPOLL_CTL_ADD, w.events); used {
+		b.Call(what, unix.SYS_DUP3, spare, w.fd, flags)
+		b.Call(what, unix.SYS_CLOSE, spare)
+	} else {
+		b.Call(what, unix.SYS_CLOSE, w.fd)
+	}
 }
 
 // addDisarmed adds watches to an empty epoll at once, and collects their events. It leaves the rest in b.

@@ -12,10 +12,12 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/special"
 	"ssi/internal/sys"
+	"ssi/vproc/socket"
 )
 
 // kindFifo is a FIFO on CFS that only the members of a job have open. Values are its inode number, its capacity, and 1
-// if its writers have gone. The first of its files in the job has its content as Data.
+// if its writers have gone. The first of its files in the job has its content as Data. An unlinked FIFO, on any
+// file system, also has File.Special, and is copied.
 const kindFifo = "fifo"
 
 // fifoTimeout is how long the source may take to close a FIFO after the commit.
@@ -23,10 +25,15 @@ const fifoTimeout = 5 * time.Second
 
 func (s *Snapshot) describeFifo(f *openFile) error {
 	switch {
-	case !s.cfs[f.stat.Dev] || f.stat.Nlink == 0:
+	case !s.findsSpecial(f):
 		return errors.New("the FIFO exists only on this node")
 	case f.Flags&(unix.O_DIRECT|unix.O_PATH) != 0:
 		return errors.New("the FIFO is open with O_DIRECT or O_PATH")
+	case f.stat.Nlink == 0:
+		if pid := s.others.userOfUnlinked(f); pid != 0 { // iod also has one for a moment after an open
+			return fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
+		}
+		f.Special = specialOf(f)
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
 	hungUp := uint64(sys.Events(f.own, 0)&unix.POLLHUP) / unix.POLLHUP
@@ -39,14 +46,26 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 	return err
 }
 
-// reopenFifo opens this kernel's pipe for the FIFO, without telling iod: the source still reads it.
-func reopenFifo(r *Restorer, f *File) (int, error) {
+// findFifo opens a FIFO as O_PATH.
+func (r *Restorer) findFifo(f *File) (int, error) {
+	if f.Special != nil {
+		return r.copySpecial(f.Special, 0, "")
+	}
 	path, err := r.look(f.Path)
 	var st unix.Stat_t
 	if err != nil {
 		return -1, err
 	} else if unix.Fstat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO || st.Ino != f.Values[0] {
 		return -1, fmt.Errorf("%s is a different file here", f.Path)
+	}
+	return path, nil
+}
+
+// reopenFifo opens this kernel's pipe for the FIFO, without telling iod: the source still reads it.
+func reopenFifo(r *Restorer, f *File) (int, error) {
+	path, err := r.findFifo(f)
+	if err != nil {
+		return -1, err
 	}
 	file := special.File(ownLink(path))
 	// A reader that has never had a writer must not see one come and go.
@@ -89,7 +108,7 @@ func (p *Process) ClaimFifos(ctx context.Context) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, fifoTimeout)
 	defer cancel()
 	for _, f := range p.Files {
-		if f.Kind != kindFifo || f.mode() == unix.O_WRONLY {
+		if f.Kind != kindFifo || f.Special != nil || f.mode() == unix.O_WRONLY {
 			continue
 		}
 		var err error

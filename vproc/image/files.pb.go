@@ -269,9 +269,11 @@ type File struct {
 	Pieces        [][]byte               `protobuf:"bytes,11,rep,name=pieces,proto3" json:"pieces,omitempty"`
 	Options       []*socket.Option       `protobuf:"bytes,12,rep,name=options,proto3" json:"options,omitempty"`
 	Parcels       []*Parcel              `protobuf:"bytes,13,rep,name=parcels,proto3" json:"parcels,omitempty"`
-	Common        uint32                 `protobuf:"varint,20,opt,name=common,proto3" json:"common,omitempty"` // as of Inode
-	Passed        bool                   `protobuf:"varint,14,opt,name=passed,proto3" json:"passed,omitempty"` // it is only on its way through a socket: its descriptor is closed when it has been sent again
-	Owner         *Owner                 `protobuf:"bytes,70,opt,name=owner,proto3" json:"owner,omitempty"`    // from version 5 on: see sigio.go
+	Common        uint32                 `protobuf:"varint,20,opt,name=common,proto3" json:"common,omitempty"`                // as of Inode
+	Passed        bool                   `protobuf:"varint,14,opt,name=passed,proto3" json:"passed,omitempty"`                // it is only on its way through a socket: its descriptor is closed when it has been sent again
+	Owner         *Owner                 `protobuf:"bytes,70,opt,name=owner,proto3" json:"owner,omitempty"`                   // from version 5 on: see sigio.go
+	Special       *Inode                 `protobuf:"bytes,78,opt,name=special,proto3" json:"special,omitempty"`               // see special.go
+	Renumbered    []uint64               `protobuf:"varint,79,rep,packed,name=renumbered,proto3" json:"renumbered,omitempty"` // from version 5 on: see epoll.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -414,6 +416,20 @@ func (x *File) GetPassed() bool {
 func (x *File) GetOwner() *Owner {
 	if x != nil {
 		return x.Owner
+	}
+	return nil
+}
+
+func (x *File) GetSpecial() *Inode {
+	if x != nil {
+		return x.Special
+	}
+	return nil
+}
+
+func (x *File) GetRenumbered() []uint64 {
+	if x != nil {
+		return x.Renumbered
 	}
 	return nil
 }
@@ -647,7 +663,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"writeError\x12\x18\n" +
 	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
 	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
-	"\x06shared\x18H \x01(\bR\x06shared\"\xac\x04\n" +
+	"\x06shared\x18H \x01(\bR\x06shared\"\xf8\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -665,7 +681,11 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aparcels\x18\r \x03(\v2\x11.ssi.image.ParcelR\aparcels\x12\x16\n" +
 	"\x06common\x18\x14 \x01(\rR\x06common\x12\x16\n" +
 	"\x06passed\x18\x0e \x01(\bR\x06passed\x12&\n" +
-	"\x05owner\x18F \x01(\v2\x10.ssi.image.OwnerR\x05owner\x1a>\n" +
+	"\x05owner\x18F \x01(\v2\x10.ssi.image.OwnerR\x05owner\x12*\n" +
+	"\aspecial\x18N \x01(\v2\x10.ssi.image.InodeR\aspecial\x12\x1e\n" +
+	"\n" +
+	"renumbered\x18O \x03(\x04R\n" +
+	"renumbered\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"E\n" +
@@ -712,11 +732,12 @@ var file_vproc_image_files_proto_depIdxs = []int32{
 	6, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
 	3, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
 	2, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	0, // 5: ssi.image.File.special:type_name -> ssi.image.Inode
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_files_proto_init() }

@@ -38,6 +38,7 @@ var kinds = [...]kind{
 	{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 	{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
 	{kindOfKernel, 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
+	{kindSpecial, 1, isSymlink, describeSpecial, reopenSpecial, nil},
 	{"file", 0, isFile, describeFile, reopenFile, finishFile},
 	// What others find a file to be:
 	{kindCommon, 0, nil, nil, reopenCommon, nil},
@@ -74,7 +75,10 @@ func deviceAt(number uint64) string {
 		9: "/dev/urandom"}[unix.Minor(number)]
 }
 
-func describeDevice(_ *Snapshot, f *openFile) error {
+func describeDevice(s *Snapshot, f *openFile) error {
+	if s.findsSpecial(f) && !strings.HasPrefix(f.link, "/dev/") {
+		return describeSpecial(s, f)
+	}
 	f.Values = []uint64{f.stat.Rdev}
 	return nil
 }

@@ -11,5 +11,5 @@ func (p *Process) hasNewerState() bool {
 		slices.ContainsFunc(p.Areas, func(a *Area) bool {
 			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil
 		}) ||
-		slices.ContainsFunc(p.Files, func(f *File) bool { return f.Owner != nil })
+		slices.ContainsFunc(p.Files, func(f *File) bool { return f.Owner != nil || len(f.Renumbered) > 0 })
 }

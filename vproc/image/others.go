@@ -53,6 +53,12 @@ func (h holder) may(mode int) bool {
 	return open && flags&unix.O_PATH == 0 && (flags&unix.O_ACCMODE == mode || flags&unix.O_ACCMODE == unix.O_RDWR)
 }
 
+// isEnd reports whether a descriptor of a FIFO can read or write. The server of a CFS has others, with the same link.
+func (h holder) isEnd() bool {
+	flags, open := h.flags()
+	return open && flags&unix.O_PATH == 0
+}
+
 // pids is these processes.
 func (o *others) pids() []int {
 	all, err := proc.Numbers("/proc/.local") // in the process space

@@ -21,12 +21,12 @@ import (
 )
 
 // Values of a pidfd are a PID, and what its process is to the one that has it; of pidfdOfChild then the real and the
-// saved user of that.
+// saved user of that. A pidfdOfEnded has File.Special, because programs compare the inodes of pidfds.
 const (
 	kindPidfd = "pidfd"
 
 	pidfdOfEnded = 0
-	pidfdOfOwn   = 1 // the process itself, a thread of it, or a child that has ended and was not waited for
+	pidfdOfOwn   = 1 // the process itself, a thread of it, a member of its job, or a child that is a zombie
 	pidfdOfChild = 2
 	pidfdOfOther = 3
 
@@ -76,11 +76,13 @@ func describePidfd(s *Snapshot, f *openFile) error {
 	case child >= 0 && !isPipe(f):
 		of = pidfdOfChild
 	case pid == 0, sys.Events(f.own, unix.POLLIN) != 0:
-		of = pidfdOfEnded
+		of, f.Special = pidfdOfEnded, &Inode{Device: f.stat.Dev, Number: f.stat.Ino}
 	case s.keeper == nil:
 		return fmt.Errorf("a pidfd of another process, %d, cannot be saved", pid)
 	case id.PID(pid).Home() == 0:
 		return fmt.Errorf("it is a pidfd of process %d, which is visible only on this node", pid)
+	case !isPipe(f) && !f.caught() && s.InJob() && s.set.Has(pid): // the target creates the tasks of all members first
+		of = pidfdOfOwn
 	case !isPipe(f) && !f.caught():
 		return fmt.Errorf("it is a pidfd of process %d, and could not send signals from another node", pid)
 	}
@@ -140,7 +142,21 @@ func (r *Restorer) checkPidfds() error {
 }
 
 // reopenPidfd makes one of a thread that has ended. It stays unless finishPidfd finds the process.
-func reopenPidfd(r *Restorer, _ *File) (fd int, err error) {
+func reopenPidfd(r *Restorer, f *File) (int, error) {
+	if f.Special == nil {
+		return r.endedPidfd()
+	}
+	fd, err := r.replacement(f.Special.Device, f.Special.Number, r.endedPidfd)
+	if err != nil {
+		return -1, err
+	}
+	if again, err := r.openAgain(fd, unix.O_RDWR); err == nil { // it needs its own O_NONBLOCK
+		return again, nil
+	}
+	return fd, nil
+}
+
+func (r *Restorer) endedPidfd() (fd int, err error) {
 	if err := sys.OnThread(func() error {
 		fd, err = r.keep(unix.PidfdOpen(unix.Gettid(), pidfdThread))
 		return err

@@ -17,7 +17,11 @@ const kindPackets = "packets"
 func isPipe(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFIFO }
 
 func describePipe(s *Snapshot, f *openFile) error {
-	switch holders := s.others.holders(f.link, f.inode); {
+	holders := s.others.holders(f.link, f.inode)
+	if !strings.HasPrefix(f.link, "pipe:") {
+		holders = slices.DeleteFunc(slices.Clone(holders), func(h holder) bool { return !h.isEnd() })
+	}
+	switch {
 	case len(holders) > 0:
 		return s.leavePipe(f, sharedWith(holders[0].pid))
 	case !strings.HasPrefix(f.link, "pipe:") && s.InJob() && !s.savesJob():

@@ -189,6 +189,7 @@ type Member interface {
 
 // Commons is what those that were restored have made for the others. Its zero value is empty; it must be closed.
 type Commons struct {
+	making sync.Mutex // is held while a replacement is made; before mu
 	mu     sync.Mutex // a leaf
 	files  map[CommonKey]int
 	slaves []int // see CreatePtys
@@ -199,6 +200,8 @@ type CommonKey struct {
 	Inode  bool
 	Number uint32
 	Pty    bool `json:",omitempty"` // it is the master with that number
+
+	Replaces [2]uint64 `json:",omitzero"` // a device and an inode of the source; see replacement
 }
 
 // Close closes its files.
@@ -253,13 +256,39 @@ func (r *Restorer) common(key CommonKey) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+	return r.keep(c.get(key))
+}
+
+var errNotOffered = errors.New("the process that shares the file has not arrived")
+
+func (c *Commons) get(key CommonKey) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	fd, has := c.files[key]
 	if !has {
-		return -1, errors.New("the process that shares the file has not arrived")
+		return -1, errNotOffered
 	}
-	return r.keep(unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0))
+	return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+}
+
+// replacement returns a descriptor for what takes the place of an inode of the source. It calls create only once for
+// all files and members that have the inode.
+func (r *Restorer) replacement(device, inode uint64, create func() (int, error)) (int, error) {
+	c, err := r.commons()
+	if err != nil {
+		c = &r.alone
+	}
+	key := CommonKey{Replaces: [2]uint64{device, inode}}
+	c.making.Lock()
+	defer c.making.Unlock()
+	if fd, err := r.keep(c.get(key)); !errors.Is(err, errNotOffered) {
+		return fd, err
+	}
+	fd, err := create()
+	if err != nil {
+		return -1, err
+	}
+	return fd, c.put(key, fd)
 }
 
 func reopenCommon(r *Restorer, f *File) (int, error) { return r.common(CommonKey{Number: f.Common}) }

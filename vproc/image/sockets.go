@@ -98,7 +98,9 @@ func (s *Snapshot) peerOf(f *openFile) (peer, shut uint64, err error) {
 	if err != nil {
 		return 0, 0, fmt.Errorf("cannot identify the socket's peer: %w", err)
 	}
-	if d.Peer == 0 && sys.Events(f.own, 0)&unix.POLLHUP != 0 {
+	// A connection has no peer before it is accepted either. A datagram socket does not notice that its peer closes.
+	kind, _ := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE) // describeSocket has read it
+	if d.Peer == 0 && (kind == unix.SOCK_DGRAM || sys.Events(f.own, 0)&unix.POLLHUP != 0) {
 		return peerClosed, uint64(d.Shutdown), nil
 	}
 	link := fmt.Sprintf("socket:[%d]", d.Peer)

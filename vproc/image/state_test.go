@@ -33,6 +33,8 @@ func TestStateIsRestored(t *testing.T) {
 		for state, version := range map[string]byte{
 			"nothing": 1, "login UID": 1, "empty session keyring": 1, "session keyring of a login": 1,
 			"one-shot watches": 1, "executable memfd": 1, "directory named as removed": 1,
+			"pidfds of exited processes": 1, "unlinked device": 1, "unlinked symbolic link": 1,
+			"datagram of a closed peer": 1, "renumbered watches": 5,
 			"protection keys": 5, "NUMA policies": 5, "modes of a thread": 5, "future locks": 5, "signal-driven pipe": 5,
 			"signal-driven inotify": 5, "removed directory": 5, "lock of a mapping": 5,
 		} {
@@ -63,6 +65,7 @@ func TestStateIsRefused(t *testing.T) {
 			"descriptor table":                "modify_ldt",
 			"dispatch":                        "PR_SET_SYSCALL_USER_DISPATCH",
 			"one-shot watch of an empty pipe": "is not armed again",
+			"watch of a file in flight":       "no longer open as descriptor 41",
 			"foreign owner":                   "F_SETOWN",
 			"watched directory":               "F_NOTIFY",
 			"lock of a sibling":               "may share the lock",

@@ -158,6 +158,51 @@ int main(int argc, char **argv) {
 			event.events = EPOLLIN;
 			CHECK(epoll_ctl(epoll, EPOLL_CTL_MOD, *ends, &event) == 0 && epoll_wait(epoll, &event, 1, 0) == 1);
 		}
+	} else if (IS("renumbered watches") || IS("watch of a file in flight")) {
+		int epoll = epoll_create1(0), pipes[3][2];
+		struct epoll_event event = {EPOLLIN};
+		for (int i = 0; i < 3; i++) { // two under a number that is in use again, and one under a number that is free
+			pipe(pipes[i]), dup2(*pipes[i], 40 + i / 2), event.data.u64 = i;
+			CHECK(epoll_ctl(epoll, EPOLL_CTL_ADD, 40 + i / 2, &event) == 0);
+		}
+		close(41), dup3(pipes[0][1], 40, O_CLOEXEC);
+		if (IS("watch of a file in flight")) {
+			struct { struct cmsghdr h; int fd; } rights = {{CMSG_LEN(4), SOL_SOCKET, SCM_RIGHTS}, *pipes[2]};
+			socketpair(AF_UNIX, SOCK_STREAM, 0, ends);
+			sendmsg(*ends, &(struct msghdr){0, 0, &(struct iovec){"x", 1}, 1, &rights, sizeof rights}, 0), close(*pipes[2]);
+			EACH;
+		}
+		EACH for (int i = 0; i < 3; i++) {
+			CHECK(fcntl(40, F_GETFD) == FD_CLOEXEC && fcntl(41, F_GETFD) < 0 && fcntl(42, F_GETFD) < 0);
+			CHECK(write(i ? pipes[i][1] : 40, "x", 1) == 1 && epoll_wait(epoll, &event, 1, 0) == 1 && event.data.u64 == i);
+			read(*pipes[i], text, 1);
+		}
+	} else if (IS("pidfds of exited processes")) {
+		int fds[4], pid;
+		struct stat of[4];
+		for (int i = 0; i < 4; i += 2) {
+			if (!(pid = fork())) _exit(0);
+			fds[i] = syscall(SYS_pidfd_open, pid, O_NONBLOCK), fds[i + 1] = syscall(SYS_pidfd_open, pid, 0), wait(0);
+		}
+		EACH {
+			for (int i = 0; i < 4; i++) CHECK(!fstat(fds[i], of + i) && !(fcntl(fds[i], F_GETFL) & O_NONBLOCK) == i % 2);
+			CHECK(of[0].st_ino == of[1].st_ino && of[2].st_ino == of[3].st_ino && of[0].st_ino != of[2].st_ino);
+			CHECK(poll(&(struct pollfd){fds[3], POLLIN}, 1, 0) == 1);
+		}
+	} else if (IS("unlinked device") || IS("unlinked symbolic link")) {
+		int device = IS("unlinked device");
+		struct stat was, is;
+		device ? mknod("file", S_IFCHR | 0600, 0x105) : symlink("target", "file"), lchown("file", 4711, 4712);
+		int fd = open("file", device ? O_RDONLY : O_PATH | O_NOFOLLOW);
+		NEED(fd >= 0 || errno != EACCES); // nodev
+		unlink("file"), fstat(fd, &was);
+		EACH {
+			CHECK(!fstat(fd, &is) && is.st_mode == was.st_mode && is.st_uid == 4711 && is.st_gid == 4712 && !is.st_nlink);
+			CHECK(device ? read(fd, text, 9) == 9 : readlinkat(fd, "", text, 9) == 6 && !strcmp(text, "target"));
+		}
+	} else if (IS("datagram of a closed peer")) {
+		socketpair(AF_UNIX, SOCK_DGRAM, 0, ends), write(ends[1], "xy", 2), close(ends[1]);
+		EACH if (use) CHECK(read(*ends, text, 9) == 2 && write(*ends, "x", 1) < 0 && errno == ECONNREFUSED);
 	} else if (IS("executable memfd")) {
 		int fd = memfd_create("true", 0), from = open("/bin/true", O_RDONLY);
 		for (int n; (n = read(from, text, sizeof text)) > 0;) write(fd, text, n);
