@@ -1,0 +1,30 @@
+package migrate_test
+
+import (
+	"os"
+	"testing"
+
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// TestJobState: a job keeps the state of testdata/jobstate.py. It starts on the server of the root, which has its own
+// descriptors for the job's FIFOs. A dry run leaves a half-closed connection with a send window of 0. An unlinked FIFO
+// that another node writes to cannot be copied.
+func TestJobState(t *testing.T) {
+	t.Parallel()
+	program, err := os.ReadFile("testdata/jobstate.py")
+	testkit.Must(t, err)
+	c := harness.StartCFS(t, 3)
+	c.Script(1, "cat >/srv/jobstate.py <<'END'\n"+string(program)+"END")
+	c.Expect(nil, `cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 jobstate.py </dev/null >log 2>&1
+pid=$(cat dialog); check() { kill -USR1 $pid; cat dialog; }; check
+for node in 2 3 1; do
+	{ migrate --dry-run -j $node $pid; migrate -j $node $pid; } >/dev/null; where_pid $pid; check
+done; cat log`, "^ok\n2\nok\n3\nok\n1\nok\n$")
+	c.Expect(nil, `cd /srv; mkfifo far ready go
+setsid -f sh -c 'echo $$ >ready; exec cat far >got' </dev/null >/dev/null 2>&1; pid=$(cat ready)
+onnode 3 sh -c 'exec 5>far; rm far; echo >ready; cat go >&5' </dev/null & cat ready >/dev/null
+migrate -j 2 $pid 2>&1 | grep -o 'shared with process'; echo late >go; wait
+until test -s got; do sleep 0.01; done; cat got`, "^shared with process\nlate\n$")
+}

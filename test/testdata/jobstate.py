@@ -1,0 +1,137 @@
+"""Sets up some state, and writes its PID to the FIFO /srv/dialog. After each SIGUSR1 it writes the failed checks."""
+import ctypes, os, select, signal, socket, stat, threading, time
+
+libc = ctypes.CDLL(None, use_errno=True)
+SYS_GET_ROBUST_LIST, SYS_KCMP, KCMP_FS = 274, 312, 3
+checks = []
+
+
+def child(run):
+    pid = os.fork()
+    if pid == 0:
+        run()
+        os._exit(0)
+    return pid
+
+
+def fails(call, *args):
+    try:
+        call(*args)
+    except OSError as e:
+        return type(e)
+
+
+@checks.append
+def own_threads():
+    thread = threading.Thread(target=time.sleep, args=(9999,), daemon=True)
+    thread.start()
+    head, size = ctypes.c_void_p(), ctypes.c_size_t()
+    return lambda: (libc.syscall(SYS_KCMP, os.getpid(), thread.native_id, KCMP_FS, 0, 0) == 0 and
+                    libc.syscall(SYS_GET_ROBUST_LIST, thread.native_id, ctypes.byref(head), ctypes.byref(size)) == 0)
+
+
+@checks.append
+def zombie():
+    pid = child(os.setpgrp)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    return lambda: os.getpgid(pid) == pid and os.getsid(pid) == os.getpid() and not os.kill(pid, 0)
+
+
+@checks.append
+def stop_signal():
+    pid = child(lambda: (os.setpgrp(), os.kill(os.getpid(), signal.SIGTTIN)))
+    check = lambda: os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOWAIT).si_status == signal.SIGTTIN
+    assert check()
+    return check
+
+
+@checks.append
+def pidfd_of_grandchild():
+    r, w = os.pipe()
+
+    def grandchild():
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR2])
+        os.write(w, b"%d" % os.getpid())
+        while signal.sigwait([signal.SIGUSR2]):
+            os.write(w, b"x")
+
+    child(lambda: os.waitpid(child(grandchild), 0))
+    pidfd = os.pidfd_open(int(os.read(r, 20)))
+    return lambda: not signal.pidfd_send_signal(pidfd, signal.SIGUSR2) and os.read(r, 1) == b"x"
+
+
+def fifo(name, unlink):
+    os.mkfifo(name, 0o640)
+    reader = os.open(name, os.O_RDONLY | os.O_NONBLOCK)
+    os.set_blocking(reader, True)
+    ask, asked = socket.socketpair()
+
+    def write():
+        os.close(reader)
+        writer = os.open(name, os.O_WRONLY)
+        while os.write(writer, b"x") and asked.send(b".") and asked.recv(1):
+            pass
+
+    child(write)
+    ask.recv(1)
+    if unlink:
+        os.unlink(name)
+    return lambda: (os.read(reader, 9) == b"x" and ask.send(b".") and ask.recv(1) and
+                    os.fstat(reader).st_mode == stat.S_IFIFO | 0o640 and os.fstat(reader).st_nlink == 1 - unlink)
+
+
+@checks.append
+def named_fifo():
+    return fifo("named", False)
+
+
+@checks.append
+def unlinked_fifo():
+    return fifo("unlinked", True)
+
+
+@checks.append
+def link_and_device():
+    os.symlink("target", "link")
+    os.mknod("zero", stat.S_IFCHR | 0o600, os.makedev(1, 5))
+    link, zero = os.open("link", os.O_PATH | os.O_NOFOLLOW), os.open("zero", os.O_RDONLY)
+    return lambda: (os.readlink("", dir_fd=link) == "target" and os.path.samestat(os.fstat(link), os.lstat("link")) and
+                    os.read(zero, 1) == b"\0" and os.path.samestat(os.fstat(zero), os.stat("zero")))
+
+
+@checks.append
+def udp_shutdown():
+    shut, peer = socket.socket(type=socket.SOCK_DGRAM), socket.socket(type=socket.SOCK_DGRAM)
+    peer.bind(("127.0.0.1", 0))
+    shut.connect(peer.getsockname())
+    shut.shutdown(socket.SHUT_WR)
+    return lambda: (fails(shut.send, b"x") is BrokenPipeError and peer.sendto(b"y", shut.getsockname()) and
+                    select.select([shut], [], [], 20)[0] and shut.recv(1) == b"y")
+
+
+@checks.append
+def half_closed():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        shut, peer = socket.create_connection(listener.getsockname()), listener.accept()[0]
+    shut.shutdown(socket.SHUT_WR)
+    assert peer.recv(1) == b""
+    return lambda: peer.send(b"x") and select.select([shut], [], [], 20)[0] and shut.recv(1) == b"x"
+
+
+def report(*words):
+    with open("dialog", "w") as f:
+        print(*words, file=f)
+
+
+os.chdir("/srv")
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+made = {setup.__name__: setup() for setup in checks}
+report(os.getpid())
+while signal.sigwait([signal.SIGUSR1]):
+    failed = []
+    for name, check in made.items():
+        try:
+            failed += [] if check() else [name]
+        except OSError as e:
+            failed.append(f"{name}: {e}")
+    report(*failed or ["ok"])
