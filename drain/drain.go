@@ -35,8 +35,10 @@ const (
 	maxPasses = 12
 	// refillPause precedes another attempt to bring jobs back. Their home may not have known that it is UP.
 	refillPause = 300 * time.Millisecond
-	// settleTime is how long exited processes and closed relays may stay in a survey.
+	// settleTime is how long exited processes may stay in a survey.
 	settleTime = 2 * time.Second
+	// relayTime is the same for relays. That of a Unix listener on CFS serves late clients for 2 s.
+	relayTime = 8 * time.Second
 )
 
 // Drainer drains and refills nodes.
@@ -174,10 +176,9 @@ func (p *pass) checkTempFiles(ctx context.Context, job api.Job, to id.Node) erro
 	return nil
 }
 
-// settle moves the IPC objects, and returns the result once it is empty, or after settleTime.
+// settle moves the IPC objects, and returns the result once it is empty, or has had time to become so.
 func (p *pass) settle(ctx context.Context) (r *Result, err error) {
-	patience, cancel := context.WithTimeout(ctx, settleTime)
-	defer cancel()
+	began := time.Now()
 	for {
 		survey, err := p.survey(ctx, p.node)
 		if err == nil && p.moveObjects(ctx, survey) {
@@ -186,7 +187,12 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if r = p.result(survey); r.Empty() || retry.Pause(patience, settleTime/10) != nil {
+		r = p.result(survey)
+		limit := settleTime
+		if len(r.Jobs) == 0 && slices.ContainsFunc(survey.Objects, func(o string) bool { return p.objects[o] == nil }) {
+			limit = relayTime
+		}
+		if r.Empty() || time.Since(began) > limit || retry.Pause(ctx, settleTime/10) != nil {
 			return r, context.Cause(ctx)
 		}
 	}
