@@ -13,10 +13,10 @@ const (
 	// MethodRecallSysV moves the objects that a node has created back to it: RecallSysV → nothing; root. It is
 	// forwarded likewise. It fails if a semaphore set or message queue stays away; attached segments do so silently.
 	MethodRecallSysV = "ssi.ipc.RecallSysV"
-	// MethodCommitSegments completes the moves that were begun for a process: FetchSysV, of a PID → nothing; root. It
-	// is needed only if the file SysVArriving, followed by the PID, exists.
+	// MethodCommitSegments completes the moves that were begun for a process: FetchSysV, of a PID → nothing; root.
 	MethodCommitSegments = "ssi.ipc.CommitSegments"
-	SysVArriving         = "/run/ssi/sysv.arriving."
+	// SysVArriving, followed by a PID, exists while segments wait for MethodCommitSegments.
+	SysVArriving = "/run/ssi/sysv.arriving."
 )
 
 // SegmentPrefix and an identifier are the name of a System V segment in HeldMemory.

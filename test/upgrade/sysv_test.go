@@ -18,7 +18,7 @@ func TestDrainSysVInMixedCluster(t *testing.T) {
 	c.Script(1, "ssi upgrade --node 2 "+release+"; ssi upgrade --node 3 "+release)
 	rolesRun(c, "A", 2, 3)
 	queue := c.Script(2, "ipcmk -Q | tr -dc 0-9")
-	c.WaitMatch(3, release+" drain 2 2>&1; true",
+	c.WaitMatch(3, "ssi drain 2 2>&1; true",
 		"message queue "+queue+", which cannot move: node 1 runs an earlier release")
 	for _, n := range harness.FirstNodes(3) {
 		c.WaitMatch(n, "ipcs -q -i "+queue, "msqid="+queue)
