@@ -188,8 +188,8 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 			return nil, err
 		}
 		r = p.result(survey)
-		limit := settleTime
-		if len(r.Jobs) == 0 && slices.ContainsFunc(survey.Objects, func(o string) bool { return p.objects[o] == nil }) {
+		limit, mayClose := settleTime, func(name string) bool { return p.objects[name] == nil }
+		if len(r.Jobs) == 0 && slices.ContainsFunc(survey.Objects, mayClose) {
 			limit = relayTime
 		}
 		if r.Empty() || time.Since(began) > limit || retry.Pause(ctx, settleTime/10) != nil {
