@@ -143,7 +143,8 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 				return p.failures[j.PID] == nil && j.Kind != api.JobIdleLogin
 			})
 			return p.result(survey), context.Cause(ctx)
-		} else if !tried {
+		} else if !tried && (!slices.Contains(survey.Objects, api.UnfinishedMigration) ||
+			retry.Pause(ctx, settleTime/4) != nil) {
 			break
 		}
 	}

@@ -65,7 +65,7 @@ func (p *pass) remainingObjects(s api.Survey) (names []string) {
 	for _, name := range s.Objects {
 		if err, tried := p.objects[name]; err != nil {
 			names = append(names, fmt.Sprintf("%s, which cannot move: %v", name, err))
-		} else if !tried || !p.DryRun {
+		} else if !p.DryRun || !tried && name != api.UnfinishedMigration { // that may be of another dry run
 			names = append(names, name)
 		}
 	}

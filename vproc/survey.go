@@ -83,6 +83,10 @@ func forwardToIOD[P any](t *ics.Transport, local *api.Server, method string, nod
 
 // survey lists what would end with this node.
 func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Survey, err error) {
+	// This comes first, so that an arriving process is seen as a migration or as a job.
+	if survey.Objects, err = s.rexec.Served(ctx); err != nil {
+		return survey, err
+	}
 	all, err := s.userProcesses()
 	if err != nil {
 		return survey, err
@@ -94,9 +98,7 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if err := surveyIPC(ctx, &survey); err != nil {
 		return survey, fmt.Errorf("list the IPC objects: %w", err)
 	}
-	served, err := s.rexec.Served(ctx)
-	survey.Objects = append(survey.Objects, served...)
-	return survey, err
+	return survey, nil
 }
 
 // surveyTempFiles adds which jobs may need node-local temporary files.

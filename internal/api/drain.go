@@ -125,3 +125,6 @@ func (r *Round) Finished() bool { return r.Done >= len(r.Nodes) }
 
 // Active reports whether the leader is working on the round.
 func (r *Round) Active() bool { return !r.Finished() && r.Stopped == "" }
+
+// UnfinishedMigration is in Survey.Objects while a process may be arriving, which Survey.Jobs does not list yet.
+const UnfinishedMigration = "an unfinished migration"

@@ -73,13 +73,9 @@ wait $!; tail -c +4097 /dev/shm/counter | tr -cd 1 | wc -c; finish`, "^20\n" + s
 	}
 }
 
-// TestShmFilesMoveDespiteCrashes kills a daemon of the source when the files are sealed, or one of the target when a
-// copy has got its name. The job and the names must stay together.
-func TestShmFilesMoveDespiteCrashes(t *testing.T) {
-	t.Parallel()
-	c := harness.StartCFS(t, 3)
-	c.WaitOutput(3, "findmnt -no FSTYPE /", api.KindCFS)
-	c.Script(1, `cat >/srv/killer.py <<'END'
+// installKiller creates killer.py ROLE ATTRIBUTE SIGNAL, which signals a daemon as soon as this node's
+// /dev/shm/counter has an extended attribute.
+const installKiller = `cat >/srv/killer.py <<'END'
 import os, subprocess, sys
 found = subprocess.check_output(["pgrep", "-P", "1", "-xf", "ssi " + sys.argv[1]]).split()
 daemon = next(pid for pid in map(int, found) if open(f"/proc/{pid}/comm").read() != "ssi-stream\n")
@@ -91,15 +87,23 @@ def due():
 print("ready", file=open("/srv/s/killer", "w"), flush=True)
 while not due():
     pass
-os.kill(daemon, 9)
-print("done", file=open("/srv/s/killed", "w"), flush=True)
-END`)
+os.kill(daemon, int(sys.argv[3]))
+print(daemon, file=open("/srv/s/killed", "w"), flush=True)
+END`
+
+// TestShmFilesMoveDespiteCrashes kills a daemon of the source when the files are sealed, or one of the target when a
+// copy has got its name. The job and the names must stay together.
+func TestShmFilesMoveDespiteCrashes(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(3, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(1, installKiller)
 	for _, s := range []struct{ node, role, attribute string }{
 		{"2", "iod", "sealed"}, {"2", "rexecd", "sealed"}, {"3", "iod", "copy"}, {"3", "rexecd", "copy"},
 	} {
 		c.Subtest(s.role+" on node "+s.node, func(c *harness.Cluster) {
 			c.Expect(nil, shmPrelude+fmt.Sprintf(`onnode %s sh -c 'stat /dev/shm/counter >/dev/null
-localview setsid -f python3 /srv/killer.py %s trusted.ssi.%s </dev/null >/dev/null 2>&1'
+localview setsid -f python3 /srv/killer.py %s trusted.ssi.%s 9 </dev/null >/dev/null 2>&1'
 until test -s killer; do sleep 0.05; done
 until test -s killed; do migrate -j 3 $(cat pid) >said 2>&1 || true; done # the crash can abort the migration
 head -c 1 /dev/shm/log; finish; for n in 2 3; do onnode $n localview ls /dev/shm; done >names; wc -l <names`,
@@ -123,4 +127,19 @@ truncate -s 5G sparse; echo end >>sparse; : >'two words'; mkdir dir; echo lost >
 	c.Expect(nil, "rm -r /dev/shm/dir; ssi drain 2", "^Node 2 is drained.\n$")
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.ExpectEqual("the files", c.Script(3, describe), before)
+}
+
+// TestDrainDuringArrival: a node does not count as drained while a job is about to be committed to it.
+func TestDrainDuringArrival(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(3, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(1, installKiller)
+	c.Expect(nil, shmPrelude+`onnode 2 localview sh -c \
+	'setsid -f python3 /srv/killer.py rexecd trusted.ssi.sealed 19 </dev/null >/dev/null 2>&1'
+until test -s killer; do sleep 0.05; done
+(until test -s killed; do migrate -j 3 $(cat pid) >said 2>&1 || true; done) &
+until test -s killed; do sleep 0.05; done
+ssi drain 3 >drain 2>&1 && drained=yes; kill -CONT $(cat killed) 2>said || true; wait
+if [ "$drained" ] && [ $(where_pid $(cat pid)) = 3 ]; then cat drain; fi; finish`, "^"+shmResult)
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/inspect"
 	"ssi/internal/keeper"
@@ -126,8 +127,16 @@ func (eng *Engine) DeclaredDead() { eng.steering.DeclaredDead() }
 // InUse reports whether any process depends on socket forwarding or post-copy.
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 
-// Served is steer.Steering.Served.
-func (eng *Engine) Served() []string { return eng.steering.Served() }
+// Served is steer.Steering.Served, and also reports migrations that may yet bring a process here.
+func (eng *Engine) Served() []string {
+	eng.c.Lock.Lock()
+	unfinished := len(eng.pending) > 0
+	eng.c.Lock.Unlock()
+	if unfinished {
+		return append(eng.steering.Served(), api.UnfinishedMigration)
+	}
+	return eng.steering.Served()
+}
 
 // Resumable reports whether no process is arriving and no post-copy is in progress.
 func (eng *Engine) Resumable() bool {
