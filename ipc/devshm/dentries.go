@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/fuse"
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 // The kernel checks a name at each lookup, but it keeps a removed file until then. It also resolves ".." and getcwd(3)
@@ -38,6 +39,23 @@ func (s *Server) forgetName(dir uint64, name []byte) {
 	select {
 	case s.changed <- dentry{dir, string(name)}:
 	default: // it does so when it looks again
+	}
+}
+
+// startForgetting runs forgetNames on a thread with its own descriptors. That thread waits uninterruptibly for the lock
+// of a directory, whose holder may wait for another node. If the daemon is killed then, the thread must not keep the
+// connections open: the other node would go on using them, and never answer.
+func (s *Server) startForgetting() {
+	ready := make(chan error)
+	s.forgetting.Go(func() {
+		_ = sys.OnThread(func() error {
+			ready <- sys.Control(s.conn.File(), sys.KeepOnly)
+			s.forgetNames()
+			return nil
+		})
+	})
+	if err := <-ready; err != nil {
+		s.host.Log.Warn("calls in /dev/shm can fail if iod is killed", "op", "devshm", "err", err)
 	}
 }
 

@@ -61,6 +61,7 @@ type Server struct {
 	duplicates   duplicates
 	replacements replacements
 	departures   *departures
+	forgetting   sync.WaitGroup // see startForgetting
 	remoteWaits  rate.Quota
 
 	locks   *lockTable // nil if there are no cluster-wide locks
@@ -114,6 +115,7 @@ func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
 	if !s.absent() {
 		source.Dir = pathOf(s.tmpfs.root)
 		s.recoverSeals()
+		s.startForgetting()
 	}
 	s.names = tables.Table("devshm", source)
 	s.renames = tables.Table("devshm-rename", names.Source{Local: func(string) ([]byte, bool) { return nil, false }})
@@ -246,7 +248,7 @@ func (s *Server) run(ctx context.Context) error {
 	wg.Go(func() { s.removeReplaced(ctx) })
 	wg.Go(func() { s.followMoves(ctx) })
 	wg.Go(func() { s.handOver(ctx) })
-	wg.Go(s.forgetNames)
+	wg.Go(s.forgetting.Wait)
 	return s.conn.ServeInline(ctx, func(r *fuse.Request) {
 		s.asked.Store(true)
 		s.handle(ctx, r)
