@@ -15,7 +15,7 @@ const (
 	MethodRecallSysV = "ssi.ipc.RecallSysV"
 	// MethodCommitSegments completes the moves that were begun for a process: FetchSysV, of a PID → nothing; root.
 	MethodCommitSegments = "ssi.ipc.CommitSegments"
-	// SysVArriving, followed by a PID, exists while segments wait for MethodCommitSegments.
+	// SysVArriving and a PID name a file that exists while segments wait for MethodCommitSegments.
 	SysVArriving = "/run/ssi/sysv.arriving."
 )
 

@@ -42,9 +42,9 @@ func (s *Server) forgetName(dir uint64, name []byte) {
 	}
 }
 
-// startForgetting runs forgetNames on a thread with its own descriptors. That thread waits uninterruptibly for the lock
-// of a directory, whose holder may wait for another node. If the daemon is killed then, the thread must not keep the
-// connections open: the other node would go on using them, and never answer.
+// startForgetting runs forgetNames on a thread with its own descriptors. That thread waits uninterruptibly for the
+// lock of a directory, whose holder may wait for another node. If the daemon is killed then, the thread must not keep
+// the connections open: the other node would go on using them, and never answer.
 func (s *Server) startForgetting() {
 	ready := make(chan error)
 	s.forgetting.Go(func() {
