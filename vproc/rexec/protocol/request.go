@@ -46,7 +46,7 @@ type Request struct {
 	Locks string
 }
 
-// InNewTree reports whether the process belongs to a job whose processes are all created anew on the target.
+// InNewTree reports whether the process is in a job for which the target creates every process, unlike in a recall.
 func (r *Request) InNewTree() bool { return r.Adopted && !r.Recalled }
 
 // Request.Locks is encoded as a last environment entry, which older nodes replace. The mark, the bit of SIGKILL in
