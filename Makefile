@@ -108,6 +108,7 @@ bench-cfs:
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server sqlite3 python3 bindfs moosefs-master \
 		moosefs-chunkserver moosefs-client
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
+	$(if $(ONLY),,go test -run '^$$' -bench FUSE/getattr ./internal/fuse)
 	$(if $(ONLY),,SSI_BENCH=1 go test -count=1 -v -timeout 2h -run TestWorkTimes ./cfs/cfstest)
 
 # Measure the pause of programs while the server of their disk moves, and after a node has died.

@@ -277,7 +277,7 @@ func TestOneImplementation(t *testing.T) {
 		{`unix\.NETLINK_SOCK_DIAG`, "package sockdiag", "internal/sockdiag/"},
 		{`(, "|/)syscall"`, "proc.ReadSyscall", "internal/proc/"},
 		{`(min|max)\(2\*[\w.]*(pause|delay|backoff)|(pause|delay|backoff) ?\*=? ?2\b`, "retry.Until or retry.Next",
-			"internal/retry/ internal/testkit/"},
+			"internal/retry/ internal/testkit/ internal/spin/"}, // spin counts waits, and has no delay
 	} {
 		pattern := regexp.MustCompile(job.pattern)
 		for _, s := range all {

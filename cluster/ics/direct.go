@@ -10,10 +10,16 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/spin"
 )
 
-// nearTime is how long, in milliseconds, a reader waits in the kernel.
-const nearTime = 1
+const (
+	// nearTime is how long, in milliseconds, a reader waits in the kernel.
+	nearTime = 1
+	// pollTime is how long it may poll before that: about the time of a short call.
+	pollTime = 150 * time.Microsecond
+)
 
 // direct is the TCP connection below one for calls. Go's poller wakes two threads for each message, which takes longer
 // than a short call does. So who reads waits in the kernel first, one reader of the transport at a time; the poller is
@@ -30,7 +36,8 @@ type direct struct {
 	yields   bool         // then it has another thread poll before it waits in the kernel
 	deadline atomic.Int64 // of writes, in ns since 1970; 0: none
 
-	beforeWait func() // if set, Read calls it before it waits by the poller; belongs to the reader
+	spinner    spin.Spinner // belongs to the reader
+	beforeWait func()       // if set, Read calls it before it waits by the poller; belongs to the reader
 }
 
 // newDirect takes the place of tcp, and closes it. tcp is as it was if there is no room for two more descriptors.
@@ -88,7 +95,9 @@ func (d *direct) Read(b []byte) (int, error) {
 					d.polled = false
 					runtime.Gosched()
 				}
-				_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, nearTime) // the read tells
+				if !d.spinner.Readable(int(fd), pollTime) {
+					_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, nearTime) // the read tells
+				}
 				d.near.Store(false)
 			}
 			n, rerr = ignoreEINTR(func() (int, error) { return syscall.Read(int(fd), b) })

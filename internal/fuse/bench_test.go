@@ -27,7 +27,7 @@ func worked(b *testing.B, pid int) (sum float64) {
 // BenchmarkFUSE is a round trip to a server that has all in memory, and reads and writes of 1 MiB past the page cache; and the
 // same on tmpfs. server-ns/op is the processor time of the server.
 func BenchmarkFUSE(b *testing.B) {
-	_, ours, path, _, server := stored(b, Terms{MaxWrite: 1 << 20, Background: 64}, "")
+	_, ours, path, _, server := stored(b, Terms{MaxWrite: 1 << 20, Background: 64, Flags: AtomicTruncate}, "inline")
 	plain := path[:len(path)-len("/memory")]
 	testkit.WriteFile(b, plain+"/file", "", 0o600)
 	testkit.WriteFile(b, plain+"/new", "", 0o600)

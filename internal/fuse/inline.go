@@ -5,14 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/spin"
 	"ssi/internal/sys"
 )
 
 // Root is the node of the root directory.
 const Root = 1
+
+// pollTime is how long ServeInline may poll for the next request. A program that calls in a loop needs up to half of
+// that to wake up.
+const pollTime = 80 * time.Microsecond
 
 // ServeInline reads one request after the other and calls handle in the goroutine that has read it, which is the
 // fastest way to answer. A handler that is about to wait calls Request.Detach. Input is valid until the handler
@@ -29,12 +35,14 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 	}
 	defer done()
 	var failure error
+	var spinner spin.Spinner
 	buf, release := c.residentBuffer()
 	defer release()
 	readers := &readerRelay{turn: make(chan struct{})}
 	next := readers.next
 	readers.read = func() {
 		for {
+			spinner.Readable(c.readFD, pollTime)
 			b, err := c.receive(buf)
 			if err != nil {
 				if !errors.Is(err, unix.ENODEV) && ctx.Err() == nil {

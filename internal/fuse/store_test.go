@@ -1,6 +1,7 @@
 package fuse
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -54,6 +55,9 @@ func serveStore(conn *Conn, path string, options string) error {
 	s.seen.L = &s.mu
 	_, _ = fmt.Sscanf(options, "together=%d", &s.together)
 	conn.Forgotten = func(node, _ uint64) { fmt.Println("forgotten", node) }
+	if options == "inline" {
+		return conn.ServeInline(context.Background(), s.handle, func() {})
+	}
 	return conn.Serve(2, 4, s.handle)
 }
 

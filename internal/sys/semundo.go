@@ -36,7 +36,7 @@ const semMost, semHalf = 1<<15 - 1, 1<<14 - 1
 // OperatedSets is how many semaphores each set of this kernel has that anybody has operated on.
 func OperatedSets() map[int]int {
 	const columnID, columnCount, columnOperated = 1, 3, 8
-	text, _ := os.ReadFile("/proc/sysvipc/sem") // the kernel has none
+	text, _ := ReadKernelFile("/proc/sysvipc/sem") // the kernel has none
 	sets := map[int]int{}
 	for line := range bytes.Lines(text) {
 		if numberAt(line, columnOperated) != 0 {
