@@ -117,7 +117,11 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 // lasting is the entry of a role that serves others all the time.
 func lasting(name, short string, run func() int) applet.Entry {
 	return role(name, short, nothing, func([]string) int {
-		_ = sys.CalmMonitor() // it works without
+		slack := sys.LongSlack
+		if name == "cfs" || name == "iod" { // they wait for disks and devices
+			slack = sys.ShortSlack
+		}
+		_ = sys.CalmMonitor(slack) // it works without
 		prepareDaemon(name)
 		return run()
 	})

@@ -44,7 +44,7 @@ func runDaemon(s spec) (err error) {
 		return err
 	}
 	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors) // as the role does
-	_ = sys.CalmMonitor()                                    // that too; it works without
+	_ = sys.CalmMonitor(sys.ShortSlack)                      // that too; it works without
 	open := d.openClient
 	if s.Node == Server {
 		open = d.openServer

@@ -3,16 +3,21 @@ package sys
 import (
 	"os"
 	"strconv"
+	"time"
 )
 
-// monitorSlack is how much longer than it asks for the runtime's monitor may sleep, in nanoseconds; the kernel's
-// default is 50 µs.
-const monitorSlack = 300_000
+// Arguments of CalmMonitor. The kernel's default is 50 µs.
+const (
+	// ShortSlack is for a daemon that makes many blocking system calls at once, such as reads from a disk.
+	ShortSlack = 300 * time.Microsecond
+	// LongSlack is for a daemon with a spare processor of the Go runtime for each thread that usually blocks.
+	LongSlack = 3 * time.Millisecond
+)
 
-// CalmMonitor has the monitor of the Go runtime (sysmon in runtime/proc.go) look less often. While anything runs it
-// looks every 20 µs, which is a fifth of the processor time of a daemon that wakes for a moment, again and again. What
-// it finds late is a blocking system call that keeps others from running: after 0.3 ms. See timerslack_ns in proc(5).
-func CalmMonitor() error {
+// CalmMonitor lets the monitor of the Go runtime (sysmon in runtime/proc.go) sleep longer by slack; see timerslack_ns
+// in proc(5). By default it wakes every 20 µs while anything runs, which is a fifth of the CPU time of a daemon that
+// serves short requests. If system calls block all of the runtime's processors, the others wait up to twice the slack.
+func CalmMonitor(slack time.Duration) error {
 	dir, err := os.Open("/proc/self/task")
 	if err != nil {
 		return err
@@ -22,5 +27,5 @@ func CalmMonitor() error {
 	if err != nil || len(threads) < 2 {
 		return err
 	}
-	return os.WriteFile("/proc/"+threads[1]+"/timerslack_ns", strconv.AppendInt(nil, monitorSlack, 10), 0)
+	return os.WriteFile("/proc/"+threads[1]+"/timerslack_ns", strconv.AppendInt(nil, slack.Nanoseconds(), 10), 0)
 }

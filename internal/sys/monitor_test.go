@@ -13,7 +13,7 @@ import (
 )
 
 func TestCalmMonitor(t *testing.T) {
-	if err := CalmMonitor(); errors.Is(err, unix.EPERM) {
+	if err := CalmMonitor(ShortSlack); errors.Is(err, unix.EPERM) {
 		t.Skip("needs CAP_SYS_NICE: the kernel lets nobody else change another thread")
 	} else if err != nil {
 		t.Fatal(err)
@@ -23,7 +23,7 @@ func TestCalmMonitor(t *testing.T) {
 		testkit.Must(t, err)
 		return strings.TrimSpace(string(b))
 	}
-	if got := slack(os.Getpid()); got == strconv.Itoa(monitorSlack) {
+	if got := slack(os.Getpid()); got == strconv.Itoa(int(ShortSlack)) {
 		t.Error("the first thread sleeps longer, too")
 	}
 	threads, err := os.Open("/proc/self/task")
@@ -33,7 +33,7 @@ func TestCalmMonitor(t *testing.T) {
 	testkit.Must(t, err)
 	for _, name := range names[1:] {
 		tid, _ := strconv.Atoi(name)
-		if slack(tid) == strconv.Itoa(monitorSlack) {
+		if slack(tid) == strconv.Itoa(int(ShortSlack)) {
 			return
 		}
 	}
