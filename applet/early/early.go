@@ -2,19 +2,18 @@
 //
 // The node daemon normally turns onnode into a surrogate while it waits for the reply, so nothing else in the program
 // ever runs. Initialising all packages first would double the time that the process needs. Go initialises packages in
-// the order of their import paths, as far as their imports allow. This one needs little more than os, and so precedes
-// unicode, on which nearly all others depend.
+// the order of their import paths, as far as their imports allow. This one needs little more than syscall, and so
+// precedes time and unicode, on which nearly all others depend.
 //
 // The package only sends the request and waits. If anything arrives, or nothing does within patience, the program
 // starts as usual, parses its arguments again and takes over the connection (Take). The same happens without a
 // request if a command line is unusual or anything fails. The package thus prints nothing and reads no frame.
 //
 // This is the only package with an init function and a package variable. Only package main may import it, and it must
-// never import a package that depends on unicode. It has no goroutines.
+// never import a package that depends on time or unicode. It has no goroutines.
 package early
 
 import (
-	"os"
 	"path"
 	"strconv"
 	"syscall"
@@ -41,9 +40,20 @@ const (
 var sent *invocation.Sent
 
 func init() {
-	if c, ok := parse(os.Args); ok && os.Getpid() != 1 {
-		sent = c.send()
+	args := invocation.Args()
+	if c, ok := parse(args); ok && syscall.Getpid() != 1 {
+		if sent = c.send(); sent != nil {
+			sent.Args = args
+		}
 	}
+}
+
+// Args returns the command line that the rest of the program must use instead of os.Args. Call it before Take.
+func Args() []string {
+	if sent != nil {
+		return sent.Args
+	}
+	return invocation.Args()
 }
 
 // Take returns the request that was sent for this process's command line, or nil. The caller must not send another.
@@ -68,8 +78,8 @@ func (c *commandLine) send() *invocation.Sent {
 }
 
 func connect() (int, error) {
-	address := &syscall.SockaddrUnix{Name: os.Getenv(socketEnv)}
-	if address.Name == "" {
+	address := &syscall.SockaddrUnix{}
+	if address.Name, _ = syscall.Getenv(socketEnv); address.Name == "" {
 		address.Name = socket
 	}
 	fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
@@ -97,12 +107,12 @@ func (c *commandLine) params(fd int) []byte {
 		return nil
 	}
 	complaint := invocation.ComplaintOf("onnode", c.argv)
-	command := invocation.Command{Node: node, Argv: c.argv, Env: os.Environ(), Umask: syscall.Umask(0), Wait: true,
-		Surrogate: !c.local, NoInput: c.noInput, Terminal: true, Small: &complaint,
-		Streams: [3]*os.File{os.Stdin, os.Stdout, os.Stderr}}
+	command := invocation.Command{Node: node, Argv: c.argv, Env: syscall.Environ(), Umask: syscall.Umask(0),
+		Wait: true, Surrogate: !c.local, NoInput: c.noInput, Terminal: true, Small: &complaint,
+		Streams: [3]int{0, 1, 2}}
 	syscall.Umask(command.Umask)
 	if c.noInput {
-		command.Streams[0] = nil
+		command.Streams[0] = -1
 	}
 	if c.local {
 		command.Env = append(command.Env, localViewEnv+"=1")
@@ -110,7 +120,7 @@ func (c *commandLine) params(fd int) []byte {
 	if path.IsAbs(c.dir) {
 		command.Dir = path.Clean(c.dir)
 	} else if c.dir != "" {
-		here, err := os.Getwd()
+		here, err := invocation.WorkingDir()
 		if err != nil {
 			return nil
 		}

@@ -2,15 +2,14 @@
 // api.ExecRun. It examines the process's streams, terminal, working directory, limits and securebits.
 //
 // Package early uses it before the rest of the program is initialised. It must therefore never import a package that
-// depends on unicode or reflect, such as strings, fmt, encoding/json or the other packages of ssi. That is why it
-// writes JSON itself and makes its own system calls.
+// depends on time, unicode or reflect, such as os, strings, fmt or the other packages of ssi. That is why it writes
+// JSON itself and makes its own system calls.
 //
 // The package has no goroutines and no state.
 package invocation
 
 import (
 	"encoding/base64"
-	"os"
 	"strconv"
 	"syscall"
 )
@@ -37,8 +36,8 @@ type Command struct {
 	Wait      bool
 	Surrogate bool
 	NoInput   bool
-	Streams   [3]*os.File // the standard streams; nil for those that are not files
-	Terminal  bool        // give the command a terminal like this process's
+	Streams   [3]int // the descriptors of the standard streams; -1 for those that are not files
+	Terminal  bool   // give the command a terminal like this process's
 	Small     *Complaint
 }
 
@@ -62,21 +61,22 @@ func ComplaintOf(name string, argv []string) Complaint {
 
 // Sent is a request that was sent to the node daemon, and whose reply has not been read.
 type Sent struct {
-	Socket int    // the descriptor of the connection
-	Params []byte // the result of Command.Params
+	Socket int      // the descriptor of the connection
+	Params []byte   // the result of Command.Params
+	Args   []string // the command line, with the number of the node in place of its name
 }
 
-// Params returns an api.ExecRequest with a new token, as JSON. The error is an *os.SyscallError.
+// Params returns an api.ExecRequest with a new token, as JSON.
 func (c *Command) Params() ([]byte, error) {
 	dir, err := c.Dir, error(nil)
 	if dir == "" {
-		if dir, err = workingDir(); err != nil {
-			return nil, os.NewSyscallError("working directory", err)
+		if dir, err = WorkingDir(); err != nil {
+			return nil, &opError{"working directory", err}
 		}
 	}
 	token := make([]byte, TokenSize)
 	if err := getRandom(token); err != nil {
-		return nil, os.NewSyscallError("random bytes", err)
+		return nil, &opError{"random bytes", err}
 	}
 	argv, env := joinNUL(c.Argv), joinNUL(c.Env)
 	o := append(make(object, 0, 1024+base64.StdEncoding.EncodedLen(len(argv)+len(env))), '{')
@@ -116,37 +116,31 @@ func (c *Command) Params() ([]byte, error) {
 	return o, nil
 }
 
-// IsNull reports whether f is /dev/null. f may be nil.
-func IsNull(f *os.File) bool {
+// opError is an error and the operation that caused it.
+type opError struct {
+	op  string
+	err error
+}
+
+func (e *opError) Error() string { return e.op + ": " + e.err.Error() }
+
+func (e *opError) Unwrap() error { return e.err }
+
+// IsNull reports whether a descriptor refers to /dev/null.
+func IsNull(fd int) bool {
 	const null = 1<<8 | 3 // makedev(3)
-	info, err := f.Stat()
-	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
-		return false
-	}
-	st, ok := info.Sys().(*syscall.Stat_t)
-	return ok && st.Rdev == null
+	var st syscall.Stat_t
+	return syscall.Fstat(fd, &st) == nil && st.Mode&syscall.S_IFMT == syscall.S_IFCHR && st.Rdev == null
 }
 
-// sameOutput reports whether it makes no difference to which of two files a program writes. They may be nil.
-func sameOutput(a, b *os.File) (same bool) {
-	rawA, errA := a.SyscallConn()
-	rawB, errB := b.SyscallConn()
-	if errA != nil || errB != nil {
-		return false
-	}
-	_ = rawA.Control(func(fdA uintptr) { // a closed file is not the same as any other
-		_ = rawB.Control(func(fdB uintptr) {
-			same = sameDescription(fdA, fdB) || appends(fdA) && appends(fdB) && sameInode(a, b)
-		})
-	})
-	return same
+// sameOutput reports whether it makes no difference to which of two descriptors a program writes.
+func sameOutput(a, b int) bool {
+	var stA, stB syscall.Stat_t
+	return sameDescription(a, b) || appends(a) && appends(b) &&
+		syscall.Fstat(a, &stA) == nil && syscall.Fstat(b, &stB) == nil && sameInode(&stA, &stB)
 }
 
-func sameInode(a, b *os.File) bool {
-	infoA, errA := a.Stat()
-	infoB, errB := b.Stat()
-	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
-}
+func sameInode(a, b *syscall.Stat_t) bool { return a.Dev == b.Dev && a.Ino == b.Ino }
 
 // restoreFileLimit restores the soft RLIMIT_NOFILE with which this process started, and returns 0. If that limit is
 // too low for this program, it returns the limit instead. Package syscall raises the limit and hides the old value,
@@ -164,9 +158,11 @@ func restoreFileLimit() uint64 {
 	return inherited.Cur
 }
 
-// workingDir prefers the name in PWD, and needs no permission.
-func workingDir() (string, error) {
-	if dir, err := os.Getwd(); err == nil {
+// WorkingDir is like os.Getwd: it prefers the name in PWD. It needs no permission.
+func WorkingDir() (string, error) {
+	var here, named syscall.Stat_t
+	if dir, _ := syscall.Getenv("PWD"); dir != "" && dir[0] == '/' &&
+		syscall.Stat(".", &here) == nil && syscall.Stat(dir, &named) == nil && sameInode(&here, &named) {
 		return dir, nil
 	}
 	return syscall.Getwd()

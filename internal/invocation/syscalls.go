@@ -8,9 +8,14 @@ import (
 
 // These calls cannot be in package sys, which is initialised too late.
 
+// Args returns a copy of os.Args, even before package os is initialised.
+//
+//go:linkname Args os.runtime_args
+func Args() []string
+
 // ioctl makes a request of ioctl_tty(2) that fills in a T.
-func ioctl[T any](fd, request uintptr, result *T) error {
-	_, _, e := syscall.Syscall(syscall.SYS_IOCTL, fd, request, uintptr(unsafe.Pointer(result)))
+func ioctl[T any](fd int, request uintptr, result *T) error {
+	_, _, e := syscall.Syscall(syscall.SYS_IOCTL, uintptr(fd), request, uintptr(unsafe.Pointer(result)))
 	return errorOf(e)
 }
 
@@ -25,15 +30,15 @@ func securebits() uint32 {
 
 // sameDescription reports whether two descriptors refer to one open file description; see F_DUPFD_QUERY in
 // include/uapi/linux/fcntl.h.
-func sameDescription(a, b uintptr) bool {
+func sameDescription(a, b int) bool {
 	const query = 1027
-	same, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, a, query, b)
+	same, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, uintptr(a), query, uintptr(b))
 	return e == 0 && same == 1
 }
 
 // appends reports whether a descriptor has O_APPEND.
-func appends(fd uintptr) bool {
-	flags, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, fd, syscall.F_GETFL, 0)
+func appends(fd int) bool {
+	flags, _, e := syscall.RawSyscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_GETFL, 0)
 	return e == 0 && flags&syscall.O_APPEND != 0
 }
 

@@ -1,9 +1,6 @@
 package invocation
 
-import (
-	"os"
-	"syscall"
-)
+import "syscall"
 
 // terminal is what the ioctls of ioctl_tty(2) tell about a terminal.
 type terminal struct {
@@ -15,7 +12,7 @@ type terminal struct {
 }
 
 // examine returns nil if fd is not a terminal.
-func examine(fd uintptr) *terminal {
+func examine(fd int) *terminal {
 	t := &terminal{}
 	if ioctl(fd, syscall.TCGETS, &t.modes) != nil {
 		return nil
@@ -29,12 +26,10 @@ func examine(fd uintptr) *terminal {
 
 // terminal adds the field term if stdin and stdout are terminals, or else the field tty if the process has a
 // controlling terminal. It returns bits for the field files, and whether it has added term.
-func (o *object) terminal(streams [3]*os.File) (files uint64, hasTerm bool) {
+func (o *object) terminal(streams [3]int) (files uint64, hasTerm bool) {
 	var all [3]*terminal
-	for i, f := range streams {
-		if raw, err := f.SyscallConn(); err == nil { // f is not nil
-			_ = raw.Control(func(fd uintptr) { all[i] = examine(fd) }) // a closed file is no terminal
-		}
+	for i, fd := range streams {
+		all[i] = examine(fd)
 	}
 	in, out := all[0], all[1]
 	if in == nil || out == nil {
@@ -59,7 +54,7 @@ func (o *object) controllingTerminal(streams [3]*terminal) {
 	if err != nil {
 		return
 	}
-	t := examine(uintptr(fd))
+	t := examine(fd)
 	if _ = syscall.Close(fd); t == nil {
 		return
 	}

@@ -32,7 +32,7 @@ import (
 type seenRequest struct {
 	api.ExecRequest
 	Ignored string // the mask of ignored signals
-	early   bool   // package reflect had not been initialised
+	early   bool   // package time had not been initialised
 }
 
 // onnodeRun runs onnode against a server that starts no command.
@@ -72,7 +72,7 @@ func (r onnodeRun) run(t *testing.T, dir string) (seen []seenRequest, message st
 	server := api.NewServer(slog.New(slog.DiscardHandler))
 	server.Handle(api.ExecRun, api.With(func(_ context.Context, call *api.Call, in api.ExecRequest) error {
 		status, _ := proc.File(int(call.Peer.PID), "status")
-		seen = append(seen, seenRequest{in, string(proc.Field(status, "SigIgn")), !strings.Contains(trace(), "init reflect")})
+		seen = append(seen, seenRequest{in, string(proc.Field(status, "SigIgn")), !strings.Contains(trace(), "init time ")})
 		if r.slow {
 			testkit.Eventually(t, "the initialisation", func() bool { return strings.Contains(trace(), "init net/http ") })
 		}

@@ -85,7 +85,7 @@ func newCaller(o *Options) *caller {
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)
 	s.stderr, _ = o.Stderr.(*os.File)
-	if invocation.IsNull(s.stdin) {
+	if invocation.IsNull(descriptorOf(s.stdin)) {
 		s.stdin = nil
 	}
 	if s.stdin == nil { // also a nil *os.File
@@ -341,9 +341,9 @@ func (c *caller) frames() func() (k protocol.Kind, data []byte, recorded bool, e
 	}
 }
 
-// receive handles incoming frames until the link ends.
+// receive handles incoming frames until the link or the command ends.
 func (c *caller) receive() {
-	held, next := byte(0), c.frames()
+	held, exited, next := byte(0), false, c.frames()
 	for {
 		k, data, recorded, err := next()
 		if err != nil {
@@ -370,7 +370,10 @@ func (c *caller) receive() {
 				return
 			}
 		case ok:
-			c.post(e)
+			if c.post(e); exited && k == protocol.KindClosed { // the last frame
+				return
+			}
+			exited = exited || k == protocol.KindExit
 		}
 	}
 }

@@ -292,12 +292,21 @@ func (c *caller) params() ([]byte, error) {
 	}
 	command := invocation.Command{Node: int(o.Node), Argv: o.Argv, Env: o.Env, Path: o.Path, Dir: o.Dir,
 		Umask: int(umask(o.Surrogate)), Wait: o.Waiting != nil, Surrogate: o.Surrogate, NoInput: o.Stdin == nil,
-		Streams: [3]*os.File{c.stdin, c.stdout, c.stderr}, Terminal: o.TTY == TTYAuto,
-		Small: (*invocation.Complaint)(o.Small)}
+		Streams:  [3]int{descriptorOf(c.stdin), descriptorOf(c.stdout), descriptorOf(c.stderr)},
+		Terminal: o.TTY == TTYAuto, Small: (*invocation.Complaint)(o.Small)}
 	if o.Env == nil {
 		command.Env = os.Environ()
 	}
 	return command.Params()
+}
+
+// descriptorOf returns -1 if f is nil or closed. Unlike f.Fd, it does not make the file block.
+func descriptorOf(f *os.File) int {
+	number := -1
+	if raw, err := f.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { number = int(fd) })
+	}
+	return number
 }
 
 // useTerminal makes stdin the command's terminal, unless it has been hung up. It will get the modes t back.
