@@ -190,7 +190,7 @@ func (d *initd) resume(fd int) {
 	d.listener, d.claim.f, d.cgroup, d.mounts = inherited(s.Spawn), inherited(s.Claim), s.Cgroup, s.Mounts
 	d.watchdog = watchdog{f: inherited(s.Watchdog), every: s.Ping}
 	for name, fd := range s.Kept {
-		d.store.files[name] = inherited(fd)
+		d.store.files[name] = sys.Unpolled(inherited(fd))
 	}
 	if !d.isInit {
 		d.inherit()

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"ssi/internal/keeper"
+	"ssi/internal/sys"
 )
 
 // store is the files kept for the other roles, by name.
@@ -29,6 +30,7 @@ func (s *store) put(name string, f *os.File, most int) keeper.Result {
 	if old != nil {
 		_ = old.Close()
 	}
+	f = sys.Unpolled(f)
 	s.files[name] = f
 	s.outlive.put(name, f)
 	return keeper.Done

@@ -51,6 +51,22 @@ func Events(fd int, events int16) int16 {
 	return p[0].Revents
 }
 
+// Unpolled takes f, and returns a file for the same open file description that the runtime's poller does not watch.
+// The poller wakes a thread for each event on a non-blocking file, even if nothing waits for it. If no descriptor is
+// free, the result is f.
+func Unpolled(f *os.File) *os.File {
+	blocking, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
+	if err != nil {
+		return f
+	}
+	unpolled := os.NewFile(uintptr(blocking), f.Name())
+	if Control(f, func(fd int) error { return unix.Dup3(fd, blocking, unix.O_CLOEXEC) }) != nil {
+		f, unpolled = unpolled, f
+	}
+	_ = f.Close()
+	return unpolled
+}
+
 // Dup is another descriptor for the open file description of f.
 func Dup(f *os.File) (dup *os.File, err error) {
 	err = Control(f, func(fd int) error {
