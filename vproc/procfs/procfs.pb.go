@@ -727,7 +727,7 @@ type Cluster struct {
 	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`           // of /proc/cluster
 	Hidden        []int32                `protobuf:"varint,4,rep,packed,name=hidden,proto3" json:"hidden,omitempty"` // PIDs here that are no processes of anyone
 	Away          []*Moved               `protobuf:"bytes,5,rep,name=away,proto3" json:"away,omitempty"`             // PIDs of this node whose processes live elsewhere
-	Placed        []int32                `protobuf:"varint,6,rep,packed,name=placed,proto3" json:"placed,omitempty"` // PIDs of other nodes whose processes live here
+	Placed        []int32                `protobuf:"varint,6,rep,packed,name=placed,proto3" json:"placed,omitempty"` // PIDs of other nodes whose processes have arrived since the last news
 	Fenced        bool                   `protobuf:"varint,7,opt,name=fenced,proto3" json:"fenced,omitempty"`        // this node has no contact with the cluster; up is empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -107,7 +108,10 @@ type Relay struct {
 
 	mu     sync.Mutex
 	places *place.Snapshot
-	moved  chan struct{} // closed when places changes
+	// arrivals has the value of changes at the arrival of each process in places.Here.
+	arrivals map[id.PID]uint64
+	changes  uint64        // counts the calls of SetPlaces that the role mount must hear of
+	moved    chan struct{} // closed when changes grows
 }
 
 // NewRelay makes a relay.
@@ -120,21 +124,32 @@ func NewRelay(nodes Nodes, log *slog.Logger) *Relay {
 func (y *Relay) SetPlaces(p *place.Snapshot) {
 	y.mu.Lock()
 	defer y.mu.Unlock()
-	y.places = p
-	close(y.moved)
-	y.moved = make(chan struct{})
+	matters := !maps.Equal(p.Away, y.places.Away)
+	arrivals := make(map[id.PID]uint64, len(p.Here))
+	for _, pid := range p.Here {
+		if arrivals[pid] = y.arrivals[pid]; arrivals[pid] == 0 {
+			arrivals[pid], matters = y.changes+1, true
+		}
+	}
+	if y.places, y.arrivals = p, arrivals; matters { // the end of a process here does not
+		y.changes++
+		close(y.moved)
+		y.moved = make(chan struct{})
+	}
 }
 
-// watch is what the role mount is told, of which parts, and what is closed when they change.
-func (y *Relay) watch() (news *Cluster, of newsOf, changed, turned, moved <-chan struct{}) {
+// watch is what the role mount is told after told, of which parts, and what is closed when they change.
+func (y *Relay) watch(told newsOf) (news *Cluster, of newsOf, changed, turned, moved <-chan struct{}) {
 	serves, turned := y.nodes.Serves()
 	now, changed := y.nodes.Watch()
 	y.mu.Lock()
-	p, moved := y.places, y.moved
+	p, arrivals, changes, moved := y.places, y.arrivals, y.changes, y.moved
 	y.mu.Unlock()
 	news = &Cluster{Self: now.GetSelf(), Up: now.GetUp(), Files: now.GetFiles(), Hidden: now.GetHidden()}
-	for _, pid := range p.Here {
-		news.Placed = append(news.Placed, int32(pid))
+	for pid, arrival := range arrivals {
+		if arrival > told.changes {
+			news.Placed = append(news.Placed, int32(pid))
+		}
 	}
 	for pid, n := range p.Away {
 		news.Away = append(news.Away, &Moved{Pid: int32(pid), Node: uint32(n)})
@@ -142,14 +157,14 @@ func (y *Relay) watch() (news *Cluster, of newsOf, changed, turned, moved <-chan
 	if !serves {
 		news.Up, news.Fenced = nil, true
 	}
-	return news, newsOf{now, p, serves}, changed, turned, moved
+	return news, newsOf{now, changes, serves}, changed, turned, moved
 }
 
 // newsOf is what news was made of.
 type newsOf struct {
-	now    *Cluster
-	places *place.Snapshot
-	serves bool
+	now     *Cluster
+	changes uint64
+	serves  bool
 }
 
 // Handle serves one role mount: it is the handler of Method.
@@ -186,7 +201,7 @@ func (y *Relay) serve(ctx context.Context, conn net.Conn) error {
 		defer again.Stop()
 		var told newsOf
 		for {
-			news, of, changed, turned, moved := y.watch()
+			news, of, changed, turned, moved := y.watch(told)
 			if of != told {
 				tell(&Tell{Cluster: news})
 				told = of

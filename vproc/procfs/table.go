@@ -62,7 +62,6 @@ type Table struct {
 	guests map[id.PID]*process // those that live on another node than the home of their PID
 	hidden map[id.PID]bool
 	away   map[id.PID]id.Node // PIDs of this node: where their processes live
-	placed map[id.PID]bool    // PIDs of others: their processes live here
 	info   []string           // the names in /proc/cluster
 	fenced bool
 	lapsed time.Time // when this node was last known to be in an outage
@@ -122,12 +121,8 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 			s.gone = append(s.gone, &process{node: t.self, pid: pid})
 		}
 	}
-	placed := t.placed
-	t.placed = pidSet(c.GetPlaced())
-	for pid := range t.placed {
-		if !placed[pid] { // its name may be known as that of its surrogate
-			s.gone = append(s.gone, &process{node: t.self, pid: pid})
-		}
+	for _, pid := range c.GetPlaced() { // its name may be known as that of its surrogate
+		s.gone = append(s.gone, &process{node: t.self, pid: id.PID(pid)})
 	}
 	t.info = nil
 	for _, f := range c.GetFiles() {

@@ -118,6 +118,7 @@ func TestTable(t *testing.T) {
 		if got := pids(tab.setCluster(c).gone); !slices.Equal(got, want) {
 			t.Errorf("gone %v, want %v", got, want)
 		}
+		c.Placed = nil // the news names each arrival once
 	}
 	if q, local := tab.place(one, standin); local || q != nil {
 		t.Errorf("nobody's: %+v, local %v", q, local)
