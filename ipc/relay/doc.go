@@ -19,6 +19,7 @@
 //	relay.go, dial.go                 listing, dialing and accepting links
 //	migration.go, handover.go         the links of migrated processes; the state that travels with them
 //	halt.go, remote.go                stopping a link during a migration; following an end that has moved
+//	ordering.go                       waiting for the writes of a process that has exited
 //	setup.go, record.go               storing links while they are made, and other state of callers
 //	resume.go                         acknowledgements and reconnection
 //	recovery.go, attachment.go        storing links, and taking over those of the previous daemon

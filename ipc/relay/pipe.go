@@ -24,6 +24,9 @@ type pipe struct {
 	more  func(fd int) bool
 	mark  int // see Loan
 
+	logging sync.Mutex // held while bytes are in neither the pipe nor the log; acquired after file.used
+	taken   uint64     // counts the bytes that log has read; guarded by logging
+
 	pending [][]byte    // see End
 	owing   atomic.Bool // pending, or a write that found no reader, is undelivered
 	keep    func(Leftover)
@@ -136,6 +139,8 @@ func (p *pipe) log() error {
 		}
 	}()
 	return p.read(func(fd int) error {
+		p.logging.Lock()
+		defer p.logging.Unlock()
 		for more := true; more; {
 			data, err := p.link.journal.ReadPipe(fd, headerSize)
 			if len(data) == 0 && size > 0 {
@@ -146,7 +151,7 @@ func (p *pipe) log() error {
 			if err := p.link.journal.Append(false, appendHeader(nil, frameData, len(data)), data); err != nil {
 				return err
 			}
-			size += headerSize + len(data)
+			size, p.taken = size+headerSize+len(data), p.taken+uint64(len(data))
 			more = size < chunk && (size >= bulkSize && p.ready(fd, unix.POLLIN, gatherTime) || sys.Unread(fd) > 0)
 		}
 		return nil

@@ -257,6 +257,7 @@ func (r *Relay) sync(ctx context.Context, theirs *relaypb.Position) (*relaypb.Po
 	l.acknowledged(theirs.Offset)
 	ours := l.position()
 	ours.Logged, _ = l.journal.Logged()
+	ours.Full = l.Full()
 	return ours, nil
 }
 

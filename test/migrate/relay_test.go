@@ -1,6 +1,7 @@
 package migrate_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/test/harness"
@@ -22,7 +23,6 @@ no_relays 1; no_relays 2`, "^ok\nok\nsubstitutes\nok\nok\nok\noriginal\nok\nok\n
 }
 
 // TestRelayOfTwoWriters: a substitute that two processes have inherited serves both when they leave one by one.
-// Each gets its own relay, so the order of their writes is not kept; docs/migration.md lists that fault.
 func TestRelayOfTwoWriters(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
@@ -32,5 +32,42 @@ signal.pthread_sigmask(0, [10]); print(input()); input()
 if not (child := os.fork()): os.closerange(0, 3); signal.sigwait([10]); os.write(5, b"child "); os._exit(0)
 print(child); input(); os.kill(child, 10); print(os.wait()[1]); os.write(5, b"parent")'
 exec 5>&-; ask a; migrate 2 $P >/dev/null; child=$(ask); migrate 3 $child >/dev/null; migrate 3 $P >/dev/null
-ask; end; wait $C; cat got`, "^a\n0\nstatus 0\n(child parent|parentchild )$")
+ask; end; wait $C; cat got`, "^a\n0\nstatus 0\nchild parent$")
+}
+
+// TestRelayBeforeExit: a parent learns of an exit only when what the child has written to a relayed pipe is there.
+func TestRelayBeforeExit(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3)
+	c.StartJob(2, "reader", "mkfifo /run/order; cat <>/run/order")
+	c.WaitOutput(2, "ls /run", "order")
+	c.StartJob(1, "parent", `/usr/bin/python3 -c 'import ctypes, os, signal
+def migrate(n): assert ctypes.CDLL(None).syscall(0x5506, n) >= 0
+signal.pthread_sigmask(0, [10]); migrate(2); w = os.open("/run/order", os.O_WRONLY); migrate(3)
+os.write(1, b"ready"); signal.sigwait([10]); os.write(w, b"child "); os._exit(0)'; echo " exited $?"`)
+	c.WaitOutput(1, "cat /run/parent", "ready")
+	resume := c.StopDaemon(2, "rexecd")
+	c.Must(3, "sh", "-c", "pkill -USR1 -x python3; while pgrep -x python3; do sleep 0.01; done")
+	if !strings.Contains(c.Script(1, "onnode 3 true; cat /run/parent"), "exited") { // the exit had time to arrive
+		resume()
+		c.WaitOutput(1, "cat /run/parent", "exited 0")
+		resume = func() {}
+	}
+	c.Must(2, "sh", "-c", "echo parent >/run/order")
+	resume()
+	c.WaitOutput(2, "cat /run/reader", "parent")
+	c.ExpectEqual("the pipe", c.Script(2, "cat /run/reader"), "child parent")
+}
+
+// TestExitWithFullRelay: a parent may read what its child has written only after the exit, although it does not fit.
+func TestExitWithFullRelay(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	c.Expect(nil, `/usr/bin/python3 -c 'import ctypes, os
+r, w = os.pipe(); go, closed = os.pipe()
+if not os.fork():
+	os.close(r), os.close(closed), os.read(go, 1), os.close(go); assert ctypes.CDLL(None).syscall(0x5506, 2) >= 0
+	for _ in range(2000): os.write(w, b"c" * 100)
+	os._exit(0)
+os.close(w), os.close(go), os.close(closed); print(os.wait()[1], len(os.fdopen(r, "rb").read()))'`, "^0 200000\n$")
 }

@@ -296,6 +296,9 @@ func (c *command) watch() {
 		c.handOver(h)
 		return
 	}
+	if links := c.runner.c.Links; links != nil && c.committed != nil {
+		links.AwaitWrites(c.linked, c.req.Spec.UID)
+	}
 	c.io.EndTTY()
 	c.first.cork()
 	if !c.exitSent.Load() { // by the previous rexecd

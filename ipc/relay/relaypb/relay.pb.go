@@ -239,6 +239,7 @@ type Position struct {
 	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	Logged        uint64                 `protobuf:"varint,3,opt,name=logged,proto3" json:"logged,omitempty"` // in a reply, the end of the node's own log
 	Moves         uint32                 `protobuf:"varint,4,opt,name=moves,proto3" json:"moves,omitempty"`   // of a movable end that sends this
+	Full          bool                   `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`     // in a reply: the node's pipe has no room
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -299,6 +300,13 @@ func (x *Position) GetMoves() uint32 {
 		return x.Moves
 	}
 	return 0
+}
+
+func (x *Position) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
 }
 
 // Handover is the state of the movable end of a link, on its way to another node.
@@ -1053,12 +1061,13 @@ const file_ipc_relay_relaypb_relay_proto_rawDesc = "" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\x04R\x04link\x12'\n" +
 	"\x04peer\x18\x03 \x01(\v2\x13.ssi.relay.IdentityR\x04peer\x12\x1b\n" +
-	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"d\n" +
+	"\tpeer_name\x18\x04 \x01(\fR\bpeerName\"x\n" +
 	"\bPosition\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x04R\x04link\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
 	"\x06logged\x18\x03 \x01(\x04R\x06logged\x12\x14\n" +
-	"\x05moves\x18\x04 \x01(\rR\x05moves\"\x91\x03\n" +
+	"\x05moves\x18\x04 \x01(\rR\x05moves\x12\x12\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\"\x91\x03\n" +
 	"\bHandover\x12\x12\n" +
 	"\x04link\x18\x01 \x01(\x06R\x04link\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x12\x14\n" +
