@@ -245,6 +245,9 @@ func (d *initd) prepare() error {
 		d.inherit()
 	}
 	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
+	if d.machine { // before other processes map the program
+		_ = sys.RereadInHugePages(ownExe) // it only makes commands start faster
+	}
 	d.endLeft()
 	d.cgroup, err = openCgroup(d.o.Cgroup)
 	if err != nil {

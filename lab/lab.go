@@ -116,6 +116,7 @@ func launchSupervisor(o *Options, lock *os.File) (*Lab, error) {
 		return nil, fmt.Errorf("lab: %w", err)
 	}
 	defer theirs.Close()
+	_ = sys.RereadInHugePages(o.Binary) // as PID 1 does on a machine; it only makes commands start faster
 	cmd := &exec.Cmd{
 		Path: o.Binary, Args: []string{"ssi", roleSupervisor, o.Name}, Dir: "/", Env: ownEnv(),
 		Stdout: log, Stderr: log, ExtraFiles: []*os.File{lock, listener, theirs},

@@ -46,3 +46,33 @@ func TestCacheInHugePages(t *testing.T) {
 		t.Errorf("another mapping has %s KiB in huge pages, want %s", got, want)
 	}
 }
+
+// TestRereadInHugePages: a file in small pages that this process has mapped gets huge pages if an uncached one does.
+func TestRereadInHugePages(t *testing.T) {
+	page := max(int(hugePageSize()), 2<<20)
+	block := bytes.Repeat([]byte("01234567"), 512)
+	create := func() *os.File {
+		f, err := os.CreateTemp(t.TempDir(), "")
+		testkit.Must(t, err)
+		t.Cleanup(func() { _ = f.Close() })
+		for range 3 * page / len(block) {
+			_, err := f.Write(block)
+			testkit.Must(t, err)
+		}
+		testkit.Must(t, f.Sync())
+		return f
+	}
+	f, uncached := create(), create()
+	testkit.Must(t, unix.Fadvise(int(uncached.Fd()), 0, 0, unix.FADV_DONTNEED))
+	want := hugePageSize() != 0 && readsHuge(int(uncached.Fd()), page, page)
+	mem, err := unix.Mmap(int(f.Fd()), 0, 3*page, unix.PROT_READ, unix.MAP_PRIVATE|unix.MAP_POPULATE)
+	testkit.Must(t, err)
+	defer func() { testkit.Must(t, unix.Munmap(mem)) }()
+	err = RereadInHugePages(f.Name())
+	if got := readsHuge(int(f.Fd()), page, page); got != want || err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("huge pages: %v, want %v; error %v", got, want, err)
+	}
+	if !bytes.Equal(mem, bytes.Repeat(block, len(mem)/len(block))) {
+		t.Error("the contents have changed")
+	}
+}
