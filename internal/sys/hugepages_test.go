@@ -20,7 +20,10 @@ func TestCacheInHugePages(t *testing.T) {
 	f, err := MemoryFile("test", 0, content)
 	testkit.Must(t, err)
 	defer f.Close()
-	err = CacheInHugePages(f)
+	testkit.Eventually(t, "no page is busy", func() bool {
+		err = CacheInHugePages(f)
+		return !errors.Is(err, unix.EAGAIN)
+	})
 	if page == 0 {
 		if !errors.Is(err, errors.ErrUnsupported) {
 			t.Errorf("without huge pages: got %v", err)
