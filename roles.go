@@ -118,7 +118,7 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 func lasting(name, short string, run func() int) applet.Entry {
 	return role(name, short, nothing, func([]string) int {
 		slack := sys.LongSlack
-		if name == "cfs" || name == "iod" { // they wait for disks and devices
+		if name == "cfs" { // it waits for disks
 			slack = sys.ShortSlack
 		}
 		_ = sys.CalmMonitor(slack) // it works without
