@@ -31,8 +31,8 @@ func CacheInHugePages(f *os.File) error {
 	})
 }
 
-// RereadInHugePages is for a file that CacheInHugePages cannot move. It drops the file from the page cache and reads it
-// again, because ext4 and XFS read whole huge pages for a mapping with MADV_HUGEPAGE (do_sync_mmap_readahead in
+// RereadInHugePages is for a file that CacheInHugePages cannot move. It drops the file from the page cache and reads
+// it again, because ext4 and XFS read whole huge pages for a mapping with MADV_HUGEPAGE (do_sync_mmap_readahead in
 // mm/filemap.c). It stops with errors.ErrUnsupported at the first part for which that has no effect, for example
 // because another process has mapped it.
 func RereadInHugePages(path string) error {
@@ -96,7 +96,7 @@ func withAligned(fd, offset, size, page int, do func([]byte) error) error {
 // readsHuge reads a part of a file, and reports whether it is in one huge page.
 func readsHuge(fd, offset, page int) (is bool) {
 	_ = withAligned(fd, offset, page, page, func(mem []byte) error {
-		_, _ = unix.Madvise(mem, unix.MADV_HUGEPAGE), unix.Madvise(mem, unix.MADV_POPULATE_READ) // smaps has the result
+		_, _ = unix.Madvise(mem, unix.MADV_HUGEPAGE), unix.Madvise(mem, unix.MADV_POPULATE_READ) // see smaps
 		smaps, _ := ReadKernelFile("/proc/self/smaps")
 		_, own, _ := strings.Cut(string(smaps), fmt.Sprintf("\n%x-", uintptr(unsafe.Pointer(&mem[0]))))
 		_, huge, _ := strings.Cut(own, "FilePmdMapped:")
@@ -108,8 +108,8 @@ func readsHuge(fd, offset, page int) (is bool) {
 	return is
 }
 
-// evict drops a part of a file from the page cache, even if this process executes it. The process then reads it back in
-// huge pages. All calls are only advice.
+// evict drops a part of a file from the page cache, even if this process executes it. The process then reads it back
+// in huge pages. All calls are only advice.
 func evict(fd, offset, size int) {
 	var st unix.Stat_t
 	_ = unix.Fstat(fd, &st)
