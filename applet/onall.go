@@ -16,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/invocation"
 	"ssi/internal/retry"
 )
 
@@ -148,7 +149,7 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 	if len(argv) == 0 {
 		return Usagef("a command is missing")
 	}
-	dir, err := absolute(opts.dir)
+	dir, err := invocation.AbsoluteDir(opts.dir)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -72,7 +71,7 @@ expect ssh, such as mpirun, can use "onnode -s" instead.`,
 			if shell {
 				req.Argv = []string{"/bin/sh", "-c", strings.Join(req.Argv, " ")}
 			}
-			if req.Dir, err = absolute(dir); err != nil {
+			if req.Dir, err = invocation.AbsoluteDir(dir); err != nil {
 				return err
 			}
 			if local {
@@ -99,14 +98,6 @@ func command(args []string) []string {
 		return args[1:]
 	}
 	return args
-}
-
-// absolute is dir as seen from here; empty stays empty.
-func absolute(dir string) (string, error) {
-	if dir == "" {
-		return "", nil
-	}
-	return filepath.Abs(dir)
 }
 
 // runNode finds the node to run on; failing is the status of a lost node, as

@@ -14,7 +14,6 @@
 package early
 
 import (
-	"path"
 	"strconv"
 	"syscall"
 
@@ -117,14 +116,9 @@ func (c *commandLine) params(fd int) []byte {
 	if c.local {
 		command.Env = append(command.Env, localViewEnv+"=1")
 	}
-	if path.IsAbs(c.dir) {
-		command.Dir = path.Clean(c.dir)
-	} else if c.dir != "" {
-		here, err := invocation.WorkingDir()
-		if err != nil {
-			return nil
-		}
-		command.Dir = path.Join(here, c.dir)
+	var err error
+	if command.Dir, err = invocation.AbsoluteDir(c.dir); err != nil {
+		return nil
 	}
 	params, err := command.Params()
 	if err != nil || len(params) > maxParams {

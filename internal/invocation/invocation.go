@@ -10,6 +10,7 @@ package invocation
 
 import (
 	"encoding/base64"
+	"path"
 	"strconv"
 	"syscall"
 )
@@ -70,7 +71,7 @@ type Sent struct {
 func (c *Command) Params() ([]byte, error) {
 	dir, err := c.Dir, error(nil)
 	if dir == "" {
-		if dir, err = WorkingDir(); err != nil {
+		if dir, err = workingDir(); err != nil {
 			return nil, &opError{"working directory", err}
 		}
 	}
@@ -158,8 +159,31 @@ func restoreFileLimit() uint64 {
 	return inherited.Cur
 }
 
-// WorkingDir is like os.Getwd: it prefers the name in PWD. It needs no permission.
-func WorkingDir() (string, error) {
+// AbsoluteDir returns an absolute path for the directory that chdir(2) would enter, or "" for "". Only a leading ".."
+// is resolved here, because any other may follow a symbolic link on the command's node.
+func AbsoluteDir(dir string) (string, error) {
+	if dir == "" || dir[0] == '/' {
+		return dir, nil
+	}
+	base, err := syscall.Getwd() // it has no symbolic links
+	if err != nil {
+		return "", &opError{"working directory", err}
+	}
+	for dir != "" {
+		end := 0
+		for end < len(dir) && dir[end] != '/' {
+			end++
+		}
+		if first := dir[:end]; first != "" && first != "." && first != ".." {
+			return path.Join(base, first) + dir[end:], nil
+		}
+		base, dir = path.Join(base, dir[:end]), dir[min(end+1, len(dir)):]
+	}
+	return base, nil
+}
+
+// workingDir is like os.Getwd: it prefers the name in PWD. It needs no permission.
+func workingDir() (string, error) {
 	var here, named syscall.Stat_t
 	if dir, _ := syscall.Getenv("PWD"); dir != "" && dir[0] == '/' &&
 		syscall.Stat(".", &here) == nil && syscall.Stat(dir, &named) == nil && sameInode(&here, &named) {
