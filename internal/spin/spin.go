@@ -1,6 +1,6 @@
 // Package spin lets a thread poll briefly before it sleeps.
 //
-// Waking a thread on an idle CPU takes 20 to 30 µs in a virtual machine, which is longer than most requests take.
+// Waking a thread on an idle CPU takes 12 to 30 µs in a virtual machine, which is longer than most requests take.
 // Polling saves that, but only if the event comes soon and no other thread needs the CPU. A Spinner polls only then;
 // see docs/decisions/0114-polling.md.
 //
