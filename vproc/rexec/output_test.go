@@ -35,7 +35,7 @@ func TestOutputEOFFollowsExit(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer r.Close()
-	c := new(commandRunner).newCommand(0, &protocol.Request{})
+	c := (&commandRunner{daemonEnv: &daemonEnv{}}).newCommand(0, &protocol.Request{})
 	c.io.Err, c.p = r, newProcess(0, nil)
 	close(c.leader)
 	l := &listener{heard: func(k protocol.Kind, data []byte) {
