@@ -99,3 +99,29 @@ func TestStickyDirectoryKeepsXattrs(t *testing.T) {
 	testkit.Must(t, errors.Join(errorOf(os.Stat(one)), unix.Chmod(two, 0o777)))
 	testkit.Eventually(t, "another user may again", func() bool { return set() == nil })
 }
+
+// An open file shows the loss of its last name at once, although the kernel has cached its attributes.
+func TestLastLinkOfOpenFile(t *testing.T) {
+	c := cfstest.Start(t, cfstest.Options{Local: *localFlag})
+	one, two := c.Dir(1), c.Dir(2)
+	for name, remove := range map[string]func(name string) error{
+		"unlink": func(name string) error { return unix.Unlink(one + name) },
+		"rename": func(name string) error { return unix.Rename(testkit.WriteFile(t, one+"/new", "", 0o644), one+name) },
+		"moved": func(name string) error { // node 1 has cached another file for the name
+			keptOpen(t, one+"/other", "x", 0)
+			return errors.Join(unix.Rename(two+name, two+"/other"), unix.Unlink(one+"/other"))
+		},
+	} {
+		f := keptOpen(t, one+"/"+name, "x", 0)
+		links := func() uint32 {
+			var st unix.Statx_t
+			testkit.Must(t, unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_NLINK, &st))
+			return st.Nlink
+		}
+		before := links()
+		testkit.Must(t, remove("/"+name))
+		if after := links(); before != 1 || after != 0 {
+			t.Errorf("%s: %d links before and %d after, want 1 and 0", name, before, after)
+		}
+	}
+}

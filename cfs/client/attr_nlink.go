@@ -44,12 +44,16 @@ func (q *request) submitUnlink(r *rpc.Request, n *inode, safe bool) (*change, un
 	return q.submit(r, safe)
 }
 
-// dropLink updates the link count of a file after one of its names was removed.
-func (q *request) dropLink(ch *change, n *inode) {
+// dropLink updates the link count of a file after one of its names was removed. stale says that the kernel may have
+// resolved that name to another file.
+func (q *request) dropLink(ch *change, n *inode, stale bool) {
 	if n.dir != nil {
 		n.attr.Nlink, n.dir.removalNotified = 0, true
 	} else if !ch.answered() {
 		n.attr.Nlink--
+	}
+	if n.dir == nil && n.attr.Nlink == 0 && !stale && !n.instantiating {
+		return // the kernel clears its own count, and invalidates the ctime
 	}
 	if n.attr.Nlink > 0 && n.id != 0 {
 		// The invalidation makes the kernel discard the replies to requests that have passed awaitUnlinker.

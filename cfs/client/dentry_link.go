@@ -104,7 +104,7 @@ func (q *request) unlink(d *inode) unix.Errno {
 	if e := q.holdOperands(p); e != 0 {
 		return e
 	}
-	n := p.inode
+	n, stale := p.inode, p.stale()
 	switch e := q.mayRemove(p); {
 	case e != 0 || n == nil:
 		return cmp.Or(e, unix.ENOENT)
@@ -118,7 +118,7 @@ func (q *request) unlink(d *inode) unix.Errno {
 	if e == 0 {
 		q.removeDentry(d, q.Name)
 		d.applyDirChange(ch, r.Time, -n.subdirectories())
-		q.dropLink(ch, n)
+		q.dropLink(ch, n, stale)
 		q.releaseUnlinked(n)
 	}
 	return e

@@ -50,7 +50,7 @@ func (q *request) rename(d *inode) unix.Errno {
 		q.applyRename(ch, r.Time, from, other, stale)
 		return 0
 	case other != nil:
-		q.dropLink(ch, other)
+		q.dropLink(ch, other, stale)
 	}
 	q.removeDentry(d, from.name)
 	d.applyDirChange(ch, r.Time, 0)

@@ -29,19 +29,19 @@ func TestBatchDelay(t *testing.T) {
 	})
 }
 
-// Preview tells of the next request without consuming it, and of none that has not arrived.
+// Preview tells of the next request without consuming it, and of none that has not arrived. It skips Release.
 func TestPreview(t *testing.T) {
 	near, far := net.Pipe()
 	sender, receiver := NewConn(near), NewConn(far)
 	defer sender.Close()
 	defer receiver.Close()
 	requests := []Request{{Op: Stat, File: "f"}, {Op: Write, File: "f"}, {Op: Stat, File: "f"},
-		{Op: Unlink, Tag: 1 << 40, File: "g", Dir: "f"}, {Op: Write, File: "g", Parent: "f"}}
+		{Op: Release, File: "h"}, {Op: Unlink, Tag: 1 << 40, File: "g", Dir: "f"}, {Op: Write, File: "g", Parent: "f"}}
 	for _, r := range requests {
 		sender.Queue(r.Append(nil), nil)
 	}
 	sender.FlushSoon()
-	for i, want := range []bool{true, false, true, false, false} {
+	for i, want := range []bool{true, false, true, true, false, false} {
 		b, err := receiver.Receive(nil)
 		if r, _ := DecodeRequest(b); err != nil || r.Op != requests[i].Op {
 			t.Fatalf("request %d: got %+v, %v", i, r, err)

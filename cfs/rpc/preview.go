@@ -12,14 +12,24 @@ type Preview struct {
 	file, dir []byte
 }
 
-// Preview returns the start of the next request, if that is buffered. It is for the goroutine that receives.
+// Preview returns the start of the next request other than Release, if that is buffered. It is for the goroutine that
+// receives.
 func (c *Conn) Preview() Preview {
 	const head = 4
 	b, _ := c.reader.Peek(c.reader.Buffered()) // cannot fail
-	if len(b) < head {
-		return Preview{}
+	for len(b) >= head {
+		end := min(uint64(len(b)), head+uint64(binary.BigEndian.Uint32(b)))
+		if p := preview(b[head:end]); p.Op != Release {
+			return p
+		}
+		b = b[end:]
 	}
-	in := decoder(b[head:min(uint64(len(b)), head+uint64(binary.BigEndian.Uint32(b)))]).in
+	return Preview{}
+}
+
+// preview decodes the start of a request.
+func preview(b []byte) Preview {
+	in := decoder(b).in
 	p := Preview{Op: Op(in.Uvarint(math.MaxUint8))}
 	in.Uvarint(math.MaxUint64) // Tag
 	p.file = in.Take(in.Count(1, maxText))

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
+	"ssi/internal/sys"
 )
 
 const (
@@ -93,11 +94,11 @@ func (t *files) entry(dir int, name string) (rpc.Entry, error) {
 	if err != nil {
 		return rpc.Entry{}, err
 	}
-	kernel, _, err := unix.NameToHandleAt(dir, name, unix.AT_EMPTY_PATH)
-	if err != nil {
+	var kernel sys.FileHandle
+	if err := kernel.Load(dir, name); err != nil {
 		return rpc.Entry{}, err
 	}
-	h := append([]byte{byte(attr.Mode >> 12), byte(kernel.Type())}, kernel.Bytes()...)
+	h := append([]byte{byte(attr.Mode >> 12), byte(kernel.Type)}, kernel.Bytes()...)
 	return rpc.Entry{Name: name, File: rpc.Handle(append(h, t.signature(h)...)), Attr: attr, Traits: traits}, nil
 }
 
