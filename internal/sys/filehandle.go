@@ -16,8 +16,8 @@ type FileHandle struct {
 // Bytes returns the opaque part of the handle.
 func (h *FileHandle) Bytes() []byte { return h.data[:h.size] }
 
-// Load sets h to the handle of a name in a directory, or of dir itself if name is empty. Unlike unix.NameToHandleAt, it
-// takes one system call for handles above 32 bytes too, such as those of overlayfs.
+// Load sets h to the handle of a name in a directory, or of dir itself if name is empty. Unlike unix.NameToHandleAt,
+// it takes one system call for handles above 32 bytes too, such as those of overlayfs.
 func (h *FileHandle) Load(dir int, name string) error {
 	path, err := unix.BytePtrFromString(name)
 	if err != nil {
