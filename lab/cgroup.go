@@ -88,6 +88,16 @@ func (c *cgroups) set(name, file, value string) error {
 	return nil
 }
 
+// usage returns the CPU time of name and all below it.
+func (c *cgroups) usage(name string) (time.Duration, error) {
+	stat, err := c.root.ReadFile(path.Join(name, "cpu.stat"))
+	var usec time.Duration
+	if err == nil {
+		_, err = fmt.Sscanf(string(stat), "usage_usec %d", &usec)
+	}
+	return usec * time.Microsecond, err
+}
+
 // kill sends SIGKILL to every process in name and below it.
 func (c *cgroups) kill(name string) error { return c.set(name, "cgroup.kill", "1") }
 

@@ -55,7 +55,8 @@ func (s *startFlags) add(cmd *cobra.Command) {
 		"with --root: also run the distribution's services under its systemd")
 	f.Uint64Var(&s.Seed, "seed", 0, "seed for random packet loss")
 	f.DurationVar(&s.Timeout, "timeout", 0,
-		fmt.Sprintf("how long to wait until all nodes are UP (default %v, with --vm %v)", DefaultTimeout, VMTimeout))
+		fmt.Sprintf("how long to wait until all nodes are UP (default %v, but at least %v per node; with --vm %v)",
+			DefaultTimeout, nodeTimeout, VMTimeout))
 	f.BoolVar(&s.vm, "vm", false, "use virtual machines (QEMU): node 1 boots the others over the network")
 	f.StringVar(&s.machine.Kernel, "kernel", "",
 		"with --vm: the kernel of the machines (default: the newest /boot/vmlinuz-* of Linux 6.12 or later)")

@@ -25,6 +25,8 @@ const (
 	minDisk = 1 << 20
 	// DefaultTimeout is how long Start waits for all nodes to be UP.
 	DefaultTimeout = 30 * time.Second
+	// nodeTimeout is the default for each node of a lab for which that gives more.
+	nodeTimeout = 3 * time.Second
 	// VMTimeout is the same for machines: an emulated one takes about ten seconds
 	// of a processor to boot.
 	VMTimeout = 5 * time.Minute
@@ -157,7 +159,7 @@ func (o *Options) timeout() time.Duration {
 	if o.VM != nil {
 		return cmp.Or(o.Timeout, VMTimeout)
 	}
-	return cmp.Or(o.Timeout, DefaultTimeout)
+	return cmp.Or(o.Timeout, max(DefaultTimeout, time.Duration(o.Nodes)*nodeTimeout))
 }
 
 // oneRoot reports whether all nodes have one root file system from their start.

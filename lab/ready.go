@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -30,11 +31,33 @@ const (
 	votingDisk = 128 << 20 // a node with a smaller disk may lack the space to become a voter
 )
 
-// awaitDaemon waits until the daemon of a node that was started takes part in the
-// cluster, for startTime at most.
-func (m *machine) awaitDaemon() {
+// awaitStart waits until a node that was started can make room for the next, for startTime at most.
+func (m *machine) awaitStart() {
 	ctx, cancel := context.WithTimeout(m.s.ctx, startTime)
 	defer cancel()
+	if m.awaitDaemon(ctx); m.n > maxFast {
+		awaitSpareCPU(ctx, runtime.NumCPU(), func() (time.Duration, error) { return m.s.cg.usage(m.s.cgroup()) })
+	}
+}
+
+// awaitSpareCPU waits until a lab leaves a quarter of the CPUs unused. After a node has joined, its daemons connect to
+// those of all others. In a large lab that costs more than the start, and must not pile up.
+func awaitSpareCPU(ctx context.Context, cpus int, usage func() (time.Duration, error)) {
+	for before, err := usage(); err == nil; {
+		began := time.Now()
+		if retry.Pause(ctx, 2*startPoll) != nil {
+			return
+		}
+		var after time.Duration
+		if after, err = usage(); after-before < time.Since(began)*time.Duration(cpus)*3/4 {
+			return
+		}
+		before = after
+	}
+}
+
+// awaitDaemon waits until the daemon of a node takes part in the cluster, or ctx ends.
+func (m *machine) awaitDaemon(ctx context.Context) {
 	tick := time.NewTicker(startPoll)
 	defer tick.Stop()
 	for {

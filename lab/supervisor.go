@@ -238,13 +238,21 @@ func (s *supervisor) firstBoot() error {
 	var wg sync.WaitGroup
 	places := make(chan struct{}, startsPerCPU*runtime.NumCPU())
 	for i, m := range ms {
-		places <- struct{}{}
+		need := 1
+		if m.n > maxFast { // each start makes work for all earlier nodes
+			need = min(2*startsPerCPU, cap(places))
+		}
+		for range need {
+			places <- struct{}{}
+		}
 		wg.Go(func() {
 			defer s.wg.Go(func() {
 				if errs[i] == nil {
-					m.awaitDaemon()
+					m.awaitStart()
 				}
-				<-places
+				for range need {
+					<-places
+				}
 			})
 			errs[i] = m.start(s.ctx, func() (*join, error) {
 				if i == 0 {

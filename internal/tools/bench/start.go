@@ -4,22 +4,24 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"ssi/internal/api"
 )
 
 const (
-	startNodes  = 100
-	startBudget = 40 // s of processor, all nodes
+	maxStartNodes = 100
+	nodesPerCPU   = 25  // an idle node takes over 1% of a CPU
+	startBudget   = 0.4 // seconds of CPU time per node
 )
 
-// measureStart measures what it takes until a hundred nodes are UP that join a new
-// cluster: processor time, which other work on this machine changes least. None of
-// them may count as dead meanwhile.
+// measureStart measures the CPU time until many nodes that join a new cluster are UP. None may be declared dead
+// meanwhile.
 func measureStart(ctx context.Context, s *site) ([]Result, error) {
+	nodes := min(maxStartNodes, nodesPerCPU*runtime.NumCPU())
 	began := time.Now()
-	if err := s.startLab(ctx, profileLAN, startNodes); err != nil {
+	if err := s.startLab(ctx, profileLAN, nodes); err != nil {
 		return nil, err
 	}
 	took := time.Since(began)
@@ -41,8 +43,8 @@ func measureStart(ctx context.Context, s *site) ([]Result, error) {
 		return nil, fmt.Errorf("%d times a node counted as dead meanwhile", dead)
 	}
 	r := Result{
-		Figure: fmt.Sprintf("%d nodes from nothing to UP, processor time", startNodes), Unit: seconds,
-		Budgets: []Budget{{Limit: startBudget}}, Stats: statsOf(seconds, []float64{used.Seconds()}),
+		Figure: fmt.Sprintf("%d nodes from nothing to UP, processor time", nodes), Unit: seconds,
+		Budgets: []Budget{{Limit: startBudget * float64(nodes)}}, Stats: statsOf(seconds, []float64{used.Seconds()}),
 		Note: fmt.Sprintf("after %.0f s", took.Seconds()),
 	}
 	return []Result{r}, s.endLab()
