@@ -17,6 +17,8 @@ const (
 	MethodTakeUndo = "ssi.ipc.TakeUndo"
 	// MethodListUndo is MethodTakeUndo without the change.
 	MethodListUndo = "ssi.ipc.ListUndo"
+	// MethodFindUndo returns the adjustments that any node keeps for a process: Undo, of a PID → adjustments; root.
+	MethodFindUndo = "ssi.ipc.FindUndo"
 	// These replace MethodKeepUndo and MethodTakeUndo, which remain for release e6d5524d. They take an UndoTransfer;
 	// root. MethodPendingUndo returns a PendingUndo.
 	MethodBeginUndo   = "ssi.ipc.BeginUndo"

@@ -111,6 +111,8 @@ func New(h *iod.Host, tables *names.Service, launcher *Launcher, segments Segmen
 	h.API.Handle(api.MethodKeepUndo, api.Limited(true, api.Answers(s.undo.keep)))
 	h.API.Handle(api.MethodTakeUndo, api.Limited(true, api.Answers(s.undo.giveUp)))
 	h.API.Handle(api.MethodListUndo, api.Limited(true, api.Answers(s.undo.list)))
+	h.API.Handle(api.MethodFindUndo, api.Limited(true, api.Answers(s.findUndo)))
+	h.Transport.Handle(methodAdjustments, ics.JSON(s.undo.adjustments))
 	h.API.Handle(api.MethodBeginUndo, api.Limited(true, api.Answers(s.undo.beginTransfer)))
 	h.API.Handle(api.MethodPendingUndo, api.Limited(true, api.Answers(s.undo.pendingTransfer)))
 	h.API.Handle(api.MethodEndUndo, api.Limited(true, api.Answers(s.undo.endTransfer)))

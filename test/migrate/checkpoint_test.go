@@ -1,6 +1,7 @@
 package migrate_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -89,6 +90,25 @@ func TestCheckpointOfLostNode(t *testing.T) {
 until migrate -j 2 $pid >/dev/null 2>&1; do kill -0 $! || exit; done; wait $!; echo $?; cat /tmp/why
 where_pid $pid; ssi restart /srv/img 2>&1; true`,
 		`^125\nrestart: cannot wait .* has migrated .*\n2\nrestart: .*node 2: PID \d+ is in use.*\n$`)
+}
+
+// TestCheckpointWithSemaphore: a process is saved only while it has no SEM_UNDO adjustment, on whichever node.
+func TestCheckpointWithSemaphore(t *testing.T) {
+	t.Parallel()
+	const dialog = `cd /srv; set=$(onnode %d ipcmk -S 1 | grep -o '[0-9]*$')
+run /usr/bin/python3 -Suc 'import ctypes, struct, sys
+for line in sys.stdin: print(ctypes.CDLL(None).semop(int(sys.argv[1]), struct.pack("Hhh", 0, int(line), 0x1000), 1))' $set
+ask 1; %s; for how in "" --job; do $on ssi checkpoint $how $P img 2>&1; done
+ask -1; $on ssi checkpoint $P img && $on ssi checkpoint --job $P job && rm img job; end`
+	c := harness.StartCFS(t, 2)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	for _, tc := range []struct {
+		node int
+		move string
+	}{{1, "on="}, {2, "on="}, {1, "migrate 2 $P >/dev/null; on='onnode 2'"}} {
+		c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(dialog, tc.node, tc.move),
+			`^0\n(checkpoint: .*it holds semaphore 0 of set \d+ with SEM_UNDO.*\n){2}0\nstatus 0\n$`)
+	}
 }
 
 // refusedRestarts: after each refusal, no process of the job is left, and the image still works.

@@ -57,6 +57,9 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 		s, err := Take(p, survey, own.Filters, Leaving{})
 		if err == nil {
 			defer s.Close()
+			err = CheckNoUndo(p)
+		}
+		if err == nil {
 			err = save(s)
 		}
 		if err == nil && kill {

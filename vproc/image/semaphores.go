@@ -2,13 +2,17 @@ package image
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // What a process has to undo on a semaphore (SEM_UNDO) is with the process while it runs on the semaphore's node, and
@@ -66,6 +70,22 @@ func InheritUndo(pid int) func(sys.Semop) error {
 		return nil
 	}
 	return func(do sys.Semop) error { return undoTransfer{pid: pid, do: do}.resume() }
+}
+
+// CheckNoUndo fails if a process has adjustments on any node. A checkpoint cannot keep them: the semaphores outlive
+// the process, and its end releases them.
+func CheckNoUndo(p *inject.Process) error {
+	all, err := semopOf(p).List()
+	if err == nil && len(all) == 0 {
+		err = askUndo(api.MethodFindUndo, api.Undo{PID: int32(p.PID)}, &all)
+	}
+	if err != nil && !errors.Is(err, errNoRole) && !errno.Is(err, errno.NotFound) { // the latter: an older iod
+		return fmt.Errorf("find its SEM_UNDO adjustments: %w", err)
+	} else if len(all) > 0 {
+		return fmt.Errorf("it holds semaphore %d of set %d with SEM_UNDO; %w", all[0].Number, all[0].Set,
+			socket.ErrBusy)
+	}
+	return nil
 }
 
 // CheckUndo fails if a process may have operated on a semaphore that it may no longer alter, as after setuid(2).

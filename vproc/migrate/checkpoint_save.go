@@ -216,9 +216,10 @@ func (s *saver) save(tree []*image.Child, members []*inject.Process) error {
 	for _, p := range members {
 		snapshot, err := s.take(p, image.Leaving{Set: set, Job: tree})
 		if err == nil {
-			if snapshots = append(snapshots, snapshot); !s.Save.By.Root() {
-				err = snapshot.CheckAccess() // or the owner could not restart it
-			}
+			snapshots, err = append(snapshots, snapshot), image.CheckNoUndo(p)
+		}
+		if err == nil && !s.Save.By.Root() {
+			err = snapshot.CheckAccess() // or the owner could not restart it
 		}
 		if err != nil {
 			return s.wrapError(int32(p.PID), err)
