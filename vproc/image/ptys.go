@@ -129,7 +129,7 @@ func (s *Snapshot) takeJobTerminal(f *openFile) (is bool, err error) {
 func reopenMaster(r *Restorer, f *File) (int, error) {
 	fd, err := r.common(CommonKey{Pty: true, Number: uint32(f.Values[0])})
 	if err == nil {
-		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, int(f.Flags))
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, int(f.Flags)&^unix.O_ASYNC) // see askSIGIO
 	}
 	return fd, err
 }
@@ -139,7 +139,7 @@ func reopenSlave(r *Restorer, f *File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	return r.keep(sys.OpenPtySlave(master, int(f.Flags)))
+	return r.keep(sys.OpenPtySlave(master, int(f.Flags)&^unix.O_ASYNC))
 }
 
 func reopenHungUp(r *Restorer, f *File) (int, error) {

@@ -41,6 +41,8 @@ func (s *Snapshot) checkSIGIO(f *openFile) error {
 		f.Owner = nil
 	case o == nil || f.Passed || f.Stream != 0 || async && !f.signalsInStep() && !f.signalsLate():
 		return errors.New(errAsync)
+	case async && o.Pid == 0 && f.isPty(): // turning the flag on would give it an owner; see __tty_fasync
+		return errors.New(errAsync + ", and its owner has exited")
 	case f.stat.Mode&unix.S_IFMT == unix.S_IFDIR:
 		return errors.New("it may be watched with F_NOTIFY")
 	case o.Pid != 0 && !own && (o.Kind != sys.OwnerThread || s.p.Thread(int(o.Pid)) == nil):
@@ -62,7 +64,11 @@ func (f *File) signalsInStep() bool {
 
 // signalsLate reports whether a file can become ready before it is set up to send a signal. Its owner then gets one
 // SIGIO in any case, which asks a program to look at all its files.
-func (f *File) signalsLate() bool { return f.Kind == kindSteered || f.Kind == "inotify" }
+func (f *File) signalsLate() bool {
+	return f.Kind == kindSteered || f.Kind == "inotify" || f.Kind == kindFifo || f.isPty()
+}
+
+func (f *File) isPty() bool { return f.Kind == kindMaster || f.Kind == kindSlave }
 
 func (s *Snapshot) expectsSIGIO() bool {
 	const bit = 1 << (unix.SIGIO - 1)
