@@ -59,8 +59,7 @@ const unfinished = -1
 // It takes no references. What it reads from a table or a file that is being freed is harmless, and concerns only
 // descriptors that have been closed.
 func (a *assembler) holders(filter int) asm.Instructions {
-	const bits, fd, table = asm.R7, asm.R8, asm.R9                                  // fd replaces task
-	mayLoop := asm.Instruction{OpCode: asm.OpCode(unix.BPF_JMP | 0xe0), Offset: -1} // BPF_JCOND: may_goto
+	const bits, fd, table = asm.R7, asm.R8, asm.R9 // fd replaces task
 	// test jumps to "match" if the filter has R1.
 	test := asm.Instructions{
 		asm.Mov.Reg(asm.R2, asm.R1), asm.And.Imm(asm.R2, 7), asm.And.Imm(asm.R1, filterBits-1), asm.RSh.Imm(asm.R1, 3),
@@ -73,7 +72,7 @@ func (a *assembler) holders(filter int) asm.Instructions {
 		a.member(fd, asm.R0, "fdtable", "max_fds", asm.Word), a.member(table, asm.R0, "fdtable", "fd", asm.DWord),
 		asm.LoadMapValue(bits, filter, 0),
 
-		mayLoop.WithSymbol("next").WithReference("unfinished"),
+		mayLoop("next"),
 		asm.JEq.Imm(fd, 0, "skip"), asm.Sub.Imm(fd, 1),
 		asm.Mov.Reg(asm.R1, fd), asm.LSh.Imm(asm.R1, 3), asm.Add.Reg(asm.R1, table),
 	}, a.cast("timespec64"), asm.Instructions{ // any structure that starts with a 64-bit number

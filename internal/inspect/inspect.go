@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 
@@ -29,8 +30,9 @@ const (
 type Inspector struct {
 	descriptors, holders, mappings, mappedFiles int
 
-	mu     sync.Mutex // guards the content of filter
+	mu     sync.Mutex // guards the content of filter, and aio
 	filter *ebpf.Map
+	aio    *os.File // the program of AIOContexts; nil until it is needed
 }
 
 // Load loads the programs, which takes some tens of milliseconds. The caller must close the result.
@@ -63,7 +65,7 @@ func (in *Inspector) Close() {
 		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles} {
 			_ = unix.Close(program)
 		}
-		_ = in.filter.Close()
+		_, _ = in.filter.Close(), in.aio.Close()
 	}
 }
 
@@ -121,6 +123,13 @@ func (a *assembler) member(to, from asm.Register, structure, name string, size a
 // put stores a register at an offset in the record.
 func put(offset int16, from asm.Register, size asm.Size) asm.Instruction {
 	return asm.StoreMem(asm.RFP, offset-recordSize, from, size)
+}
+
+// mayLoop begins a loop with a label. It jumps to "unfinished" when the program has run too long (may_goto).
+func mayLoop(label string) asm.Instruction {
+	const conditional = 0xe0 // BPF_JCOND
+	jump := asm.Instruction{OpCode: asm.OpCode(unix.BPF_JMP | conditional), Offset: -1}
+	return jump.WithSymbol(label).WithReference("unfinished")
 }
 
 // write writes the record. of is the type of the program's arguments.

@@ -1,8 +1,9 @@
 """Sets up some state, and writes its PID to the FIFO /srv/dialog. After each SIGUSR1 it writes the failed checks."""
-import ctypes, os, select, signal, socket, stat, threading, time
+import ctypes, fcntl, os, select, signal, socket, stat, threading, time, tty
 
 libc = ctypes.CDLL(None, use_errno=True)
 SYS_GET_ROBUST_LIST, SYS_KCMP, KCMP_FS = 274, 312, 3
+SYS_IO_SETUP, SYS_IO_GETEVENTS, SYS_IO_SUBMIT, IOCB_CMD_POLL = 206, 208, 209, 5
 checks = []
 
 
@@ -118,13 +119,53 @@ def half_closed():
     return lambda: peer.send(b"x") and select.select([shut], [], [], 20)[0] and shut.recv(1) == b"x"
 
 
+def signal_driven(reader, writer):
+    fcntl.fcntl(reader, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
+
+    def check():
+        signal.sigtimedwait([signal.SIGIO], 0)  # a migration sends one
+        return os.write(writer, b"x") and signal.sigtimedwait([signal.SIGIO], 20) and os.read(reader, 9) == b"x"
+
+    return check
+
+
+@checks.append
+def signal_driven_fifo():
+    os.mkfifo("driven")
+    return signal_driven(os.open("driven", os.O_RDONLY | os.O_NONBLOCK), os.open("driven", os.O_WRONLY))
+
+
+@checks.append
+def signal_driven_master():
+    return signal_driven(*os.openpty())
+
+
+@checks.append
+def signal_driven_slave():
+    master, slave = os.openpty()
+    tty.setraw(slave)
+    return signal_driven(slave, master)
+
+
+@checks.append
+def aio_context():
+    context, event = ctypes.c_ulong(), (ctypes.c_ulong * 4)()
+    assert libc.syscall(SYS_IO_SETUP, 9, ctypes.byref(context)) == 0
+    iocb = (ctypes.c_ulong * 8)(4711, 0, IOCB_CMD_POLL | os.eventfd(0) << 32, select.POLLOUT)
+    submit = lambda: libc.syscall(SYS_IO_SUBMIT, context, 1, ctypes.byref(ctypes.pointer(iocb))) == 1
+    assert submit()
+    return lambda: libc.syscall(SYS_IO_GETEVENTS, context, 0, 1, event, None) == 1 and event[0] == 4711 and submit()
+
+
 def report(*words):
     with open("dialog", "w") as f:
         print(*words, file=f)
 
 
 os.chdir("/srv")
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGIO])
+signal.signal(signal.SIGIO, lambda *_: None)
 made = {setup.__name__: setup() for setup in checks}
 report(os.getpid())
 while signal.sigwait([signal.SIGUSR1]):

@@ -23,6 +23,7 @@
 //	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
 //	vdsocopy.go     the vDSO of another kernel
 //	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files
+//	aio.go          contexts of io_setup(2)
 //	cfs.go          special cases for CFS files
 //	locks.go        locks on CFS files
 //	mappedlocks.go  locks that mappings hold

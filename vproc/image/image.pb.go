@@ -1355,6 +1355,7 @@ type Area struct {
 	LockedAs      *int32                 `protobuf:"varint,15,opt,name=locked_as,json=lockedAs,proto3,oneof" json:"locked_as,omitempty"` // one for its open file description, if that has locks
 	Inherited     []uint64               `protobuf:"varint,20,rep,packed,name=inherited,proto3" json:"inherited,omitempty"`              // starts and ends of the pages that the Template has
 	InTemplate    uint64                 `protobuf:"varint,21,opt,name=in_template,json=inTemplate,proto3" json:"in_template,omitempty"` // the address there that corresponds to start
+	Aio           *AioRing               `protobuf:"bytes,22,opt,name=aio,proto3" json:"aio,omitempty"`                                  // from version 5 on: see aio.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1501,6 +1502,74 @@ func (x *Area) GetInTemplate() uint64 {
 	return 0
 }
 
+func (x *Area) GetAio() *AioRing {
+	if x != nil {
+		return x.Aio
+	}
+	return nil
+}
+
+// AioRing is an AIO context without requests in flight.
+type AioRing struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Capacity      uint32                 `protobuf:"varint,1,opt,name=capacity,proto3" json:"capacity,omitempty"` // the argument of io_setup(2)
+	Head          uint32                 `protobuf:"varint,2,opt,name=head,proto3" json:"head,omitempty"`         // the index of the first unread event
+	Events        []byte                 `protobuf:"bytes,3,opt,name=events,proto3" json:"events,omitempty"`      // struct io_event, for each that is unread
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AioRing) Reset() {
+	*x = AioRing{}
+	mi := &file_vproc_image_image_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AioRing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AioRing) ProtoMessage() {}
+
+func (x *AioRing) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AioRing.ProtoReflect.Descriptor instead.
+func (*AioRing) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AioRing) GetCapacity() uint32 {
+	if x != nil {
+		return x.Capacity
+	}
+	return 0
+}
+
+func (x *AioRing) GetHead() uint32 {
+	if x != nil {
+		return x.Head
+	}
+	return 0
+}
+
+func (x *AioRing) GetEvents() []byte {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
 // Timer is one of timer_create(2).
 type Timer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1514,7 +1583,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1595,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1608,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1740,7 +1809,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xbf\x03\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xe5\x03\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1758,10 +1827,15 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tlocked_as\x18\x0f \x01(\x05H\x00R\blockedAs\x88\x01\x01\x12\x1c\n" +
 	"\tinherited\x18\x14 \x03(\x04R\tinherited\x12\x1f\n" +
 	"\vin_template\x18\x15 \x01(\x04R\n" +
-	"inTemplateB\f\n" +
+	"inTemplate\x12$\n" +
+	"\x03aio\x18\x16 \x01(\v2\x12.ssi.image.AioRingR\x03aioB\f\n" +
 	"\n" +
 	"_locked_asJ\x04\b\n" +
-	"\x10\v\"]\n" +
+	"\x10\v\"Q\n" +
+	"\aAioRing\x12\x1a\n" +
+	"\bcapacity\x18\x01 \x01(\rR\bcapacity\x12\x12\n" +
+	"\x04head\x18\x02 \x01(\rR\x04head\x12\x16\n" +
+	"\x06events\x18\x03 \x01(\fR\x06events\"]\n" +
 	"\x05Timer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x05R\x02id\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x05R\x05clock\x12\x14\n" +
@@ -1785,7 +1859,7 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 }
 
 var file_vproc_image_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_vproc_image_image_proto_goTypes = []any{
 	(Keyring)(0),           // 0: ssi.image.Keyring
 	(*Process)(nil),        // 1: ssi.image.Process
@@ -1799,32 +1873,33 @@ var file_vproc_image_image_proto_goTypes = []any{
 	(*Thread)(nil),         // 9: ssi.image.Thread
 	(*Credentials)(nil),    // 10: ssi.image.Credentials
 	(*Area)(nil),           // 11: ssi.image.Area
-	(*Timer)(nil),          // 12: ssi.image.Timer
-	nil,                    // 13: ssi.image.Process.ActionsEntry
-	nil,                    // 14: ssi.image.Process.TunablesEntry
-	nil,                    // 15: ssi.image.Process.SettingsEntry
-	nil,                    // 16: ssi.image.Process.ControlsEntry
-	nil,                    // 17: ssi.image.Process.HugePagesEntry
-	nil,                    // 18: ssi.image.Thread.SettingsEntry
-	nil,                    // 19: ssi.image.Thread.ModesEntry
-	(*Inode)(nil),          // 20: ssi.image.Inode
-	(*File)(nil),           // 21: ssi.image.File
-	(*Lock)(nil),           // 22: ssi.image.Lock
+	(*AioRing)(nil),        // 12: ssi.image.AioRing
+	(*Timer)(nil),          // 13: ssi.image.Timer
+	nil,                    // 14: ssi.image.Process.ActionsEntry
+	nil,                    // 15: ssi.image.Process.TunablesEntry
+	nil,                    // 16: ssi.image.Process.SettingsEntry
+	nil,                    // 17: ssi.image.Process.ControlsEntry
+	nil,                    // 18: ssi.image.Process.HugePagesEntry
+	nil,                    // 19: ssi.image.Thread.SettingsEntry
+	nil,                    // 20: ssi.image.Thread.ModesEntry
+	(*Inode)(nil),          // 21: ssi.image.Inode
+	(*File)(nil),           // 22: ssi.image.File
+	(*Lock)(nil),           // 23: ssi.image.Lock
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	6,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
 	9,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
 	10, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
 	11, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	20, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	21, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	13, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	12, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	14, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	15, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	21, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	22, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	14, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	13, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	15, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	16, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	4,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	16, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	17, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	17, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	18, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
 	4,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
 	5,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
@@ -1832,16 +1907,17 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	11, // 17: ssi.image.Template.areas:type_name -> ssi.image.Area
 	7,  // 18: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
 	8,  // 19: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	18, // 20: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	19, // 20: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
 	3,  // 21: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	19, // 22: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	22, // 23: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	20, // 22: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	23, // 23: ssi.image.Area.lock:type_name -> ssi.image.Lock
 	3,  // 24: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	12, // 25: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1859,7 +1935,7 @@ func file_vproc_image_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

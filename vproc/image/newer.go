@@ -9,7 +9,7 @@ func (p *Process) hasNewerState() bool {
 		slices.ContainsFunc(p.Inodes, func(in *Inode) bool { return len(in.Removed) > 0 || in.Shared }) ||
 		slices.ContainsFunc(p.Threads, func(t *Thread) bool { return t.Policy != nil || len(t.Modes) > 0 }) ||
 		slices.ContainsFunc(p.Areas, func(a *Area) bool {
-			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil
+			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil || a.isAIO()
 		}) ||
 		slices.ContainsFunc(p.Files, func(f *File) bool { return f.Owner != nil || len(f.Renumbered) > 0 })
 }

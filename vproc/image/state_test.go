@@ -36,7 +36,7 @@ func TestStateIsRestored(t *testing.T) {
 			"pidfds of exited processes": 1, "unlinked device": 1, "unlinked symbolic link": 1,
 			"datagram of a closed peer": 1, "renumbered watches": 5,
 			"protection keys": 5, "NUMA policies": 5, "modes of a thread": 5, "future locks": 5, "signal-driven pipe": 5,
-			"signal-driven inotify": 5, "removed directory": 5, "lock of a mapping": 5,
+			"signal-driven inotify": 5, "removed directory": 5, "lock of a mapping": 5, "AIO contexts": 5,
 		} {
 			t.Run(state, func(t *testing.T) {
 				s := start(t, state)
@@ -67,6 +67,7 @@ func TestStateIsRefused(t *testing.T) {
 			"one-shot watch of an empty pipe": "is not armed again",
 			"watch of a file in flight":       "no longer open as descriptor 41",
 			"foreign owner":                   "F_SETOWN",
+			"AIO request":                     "it has 1 AIO requests in flight",
 			"watched directory":               "F_NOTIFY",
 			"lock of a sibling":               "may share the lock",
 			"lock of two mappings":            "the mapping that holds the lock is not known",

@@ -47,6 +47,7 @@ func (r *Registers) patient() {
 		sysEpollWait, unix.SYS_EPOLL_PWAIT, unix.SYS_EPOLL_PWAIT2, unix.SYS_RT_SIGTIMEDWAIT, unix.SYS_SEMOP,
 		unix.SYS_SEMTIMEDOP, unix.SYS_READ, unix.SYS_READV, unix.SYS_RECVFROM, unix.SYS_RECVMSG, unix.SYS_RECVMMSG,
 		unix.SYS_ACCEPT, unix.SYS_ACCEPT4, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_SENDTO, unix.SYS_SENDMSG,
+		unix.SYS_IO_GETEVENTS,
 	}, r.Call) {
 		r.AX = 1<<64 + restartNoHand
 	}

@@ -3,6 +3,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/aio_abi.h>
 #include <linux/keyctl.h>
 #include <poll.h>
 #include <pthread.h>
@@ -79,6 +80,16 @@ static void *modes(void *arg) {
 		CHECK(!flusher || prctl(PR_GET_IO_FLUSHER, 0, 0, 0, 0) == 1);
 		CHECK(!merges || prctl(68, 0, 0, 0, 0) == 1);
 	}
+}
+
+static long poll_by_aio(aio_context_t context, int fd, long data) {
+	struct iocb request = {.aio_data = data, .aio_lio_opcode = IOCB_CMD_POLL, .aio_fildes = fd, .aio_buf = POLLIN | POLLOUT};
+	return syscall(SYS_io_submit, context, 1, (struct iocb *[]){&request});
+}
+
+static void *await_event(void *context) {
+	struct io_event event;
+	return syscall(SYS_io_getevents, context, 1, 1, &event, 0) == 1 ? (void *)event.data : 0;
 }
 
 int main(int argc, char **argv) {
@@ -227,6 +238,27 @@ int main(int argc, char **argv) {
 		int fd = inotify_init();
 		fcntl(fd, F_SETOWN, getpid()), fcntl(fd, F_SETFL, O_ASYNC), inotify_add_watch(fd, ".", IN_CREATE);
 		EACH if (use) CHECK(signalled(SIGIO, -1) && mkdir("new", 0700) == 0 && signalled(SIGIO, -1));
+	} else if (IS("AIO contexts")) {
+		static struct io_event events[3];
+		aio_context_t small = 0, large = 0;
+		pthread_t waiter;
+		NEED(syscall(SYS_io_setup, 1, &small) == 0 && syscall(SYS_io_setup, 30000, &large) == 0);
+		pipe(ends), pthread_create(&waiter, 0, await_event, (void *)small);
+		unsigned *ring = (unsigned *)large, read = ring[1] - 1; // the unread events wrap around
+		for (unsigned i = 0; i < read; i++) poll_by_aio(large, ends[1], 0), syscall(SYS_io_getevents, large, 1, 1, events, 0);
+		for (int i = 0; i < 3; i++) poll_by_aio(large, ends[1], 40 + i);
+		EACH {
+			CHECK(ring[2] == read && ring[3] == 2);
+			if (!use) continue;
+			void *data;
+			CHECK(syscall(SYS_io_getevents, large, 3, 3, events, 0) == 3 && events[0].data == 40 && events[2].data == 42);
+			CHECK(poll_by_aio(small, ends[1], 7) == 1 && !pthread_join(waiter, &data) && data == (void *)7);
+			CHECK(syscall(SYS_io_destroy, large) == 0 && msync(ring, 1, 0) < 0 && errno == ENOMEM);
+		}
+	} else if (IS("AIO request")) {
+		aio_context_t context = 0;
+		NEED(syscall(SYS_io_setup, 1, &context) == 0);
+		pipe(ends), poll_by_aio(context, ends[0], 0);
 	} else if (IS("foreign owner")) {
 		pipe(ends), fcntl(*ends, F_SETOWN, getppid());
 	} else if (IS("watched directory")) {
