@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"unsafe"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // AIOContext is a context of io_setup(2). No other interface of the kernel shows its requests.
@@ -72,12 +73,13 @@ func loadAIO() (*os.File, error) {
 // checkAIO tries the program on a new context, because the kernel promises nothing about its reference counts.
 func checkAIO(program int) error {
 	const capacity = 3
-	var id uint64
-	if _, _, e := unix.Syscall(unix.SYS_IO_SETUP, capacity, uintptr(unsafe.Pointer(&id)), 0); e != 0 {
-		return os.NewSyscallError("io_setup", e)
+	id, err := sys.NewAIOContext(capacity)
+	if err != nil {
+		return err
 	}
-	defer func() { _, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, uintptr(id), 0, 0) }()
-	if all, err := aioContexts(program, os.Getpid()); err != nil || all[id] != (AIOContext{Capacity: capacity}) {
+	defer id.Destroy()
+	all, err := aioContexts(program, os.Getpid())
+	if err != nil || all[uint64(id)] != (AIOContext{Capacity: capacity}) {
 		return cmp.Or(err, errors.New("this kernel counts AIO requests differently"))
 	}
 	return nil

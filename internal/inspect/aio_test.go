@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -16,10 +17,10 @@ func TestAIOContexts(t *testing.T) {
 	in := load(t)
 	var ids [6]uint64 // more than the first table holds
 	for i := range ids {
-		if _, _, e := unix.Syscall(unix.SYS_IO_SETUP, uintptr(200+i), uintptr(unsafe.Pointer(&ids[i])), 0); e != 0 {
-			t.Fatal(e)
-		}
-		defer func() { _, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, uintptr(ids[i]), 0, 0) }()
+		id, err := sys.NewAIOContext(uint32(200 + i))
+		testkit.Must(t, err)
+		defer id.Destroy()
+		ids[i] = uint64(id)
 	}
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
