@@ -64,18 +64,20 @@ func roleEntries() []applet.Entry {
 			func([]string) int { return ended(cfs.FstabRole, cfs.RunFstab()) }),
 		role(cfs.HookRole, "runs a program of nodeup.d or nodedown.d in the cluster file system", some,
 			func(args []string) int { return ended(cfs.HookRole, cfs.RunHook(args, procfs.Local)) }),
-		lasting("node", "the node daemon", func() int { return node.Run(version) }),
+		lasting("node", "the node daemon", sys.LongSlack, func() int { return node.Run(version) }),
 		role(upgrade.PreflightRole, "checks whether this version can run on a node before an upgrade", nothing,
 			func([]string) int { return ended(upgrade.PreflightRole, node.RunPreflight(version)) }),
 		role("bootfiles", "builds the network boot files", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
 		role(node.BootDiskRole, "copies the kernel of the shared root to the boot disk", some, node.RunBootDisk),
-		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),
-		lasting("cfs", "the clients and servers of the cluster file system", runCFS),
-		lasting("iod", "IPC and devices of other nodes", func() int { return withState("iod", node.RunIOD) }),
+		lasting("mount", "serves the clusterwide /proc", sys.LongSlack,
+			func() int { return procfs.Run(host.Log("mount", "info")) }),
+		lasting("cfs", "the clients and servers of the cluster file system", sys.ShortSlack, runCFS),
+		lasting("iod", "IPC and devices of other nodes", sys.LongSlack,
+			func() int { return withState("iod", node.RunIOD) }),
 		role("spawn", "creates the processes of users", nothing,
 			func([]string) int { return withState("spawn", runSpawn) }),
-		lasting("rexecd", "runs the commands of other nodes",
+		lasting("rexecd", "runs the commands of other nodes", sys.LongSlack,
 			func() int { return withState("rexecd", vproc.RunRexecd) }),
 		role(spawn.SessionRole, "leads the session of a terminal", some, spawn.RunSession),
 		role(rexec.LingerRole, "forwards the output of a remote command's remaining descendants",
@@ -114,13 +116,9 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 		}}
 }
 
-// lasting is the entry of a role that serves others all the time.
-func lasting(name, short string, run func() int) applet.Entry {
+// lasting is the entry of a role that serves others all the time. slack is for sys.CalmMonitor.
+func lasting(name, short string, slack time.Duration, run func() int) applet.Entry {
 	return role(name, short, nothing, func([]string) int {
-		slack := sys.LongSlack
-		if name == "cfs" { // it waits for disks
-			slack = sys.ShortSlack
-		}
 		_ = sys.CalmMonitor(slack) // it works without
 		prepareDaemon(name)
 		return run()
