@@ -99,7 +99,7 @@ func (s *Snapshot) takeRing(a *Area, capacity uint32) error {
 	}
 	a.Aio = &AioRing{Capacity: capacity, Head: h.Head % h.Slots}
 	unread := (h.Slots + h.Tail - a.Aio.Head) % h.Slots
-	if unread > capacity { // a new context may not take so many
+	if unread >= h.Slots/2 { // a new context may keep the other half for other CPUs
 		return fmt.Errorf("it has %d unread AIO events; %w", unread, socket.ErrBusy)
 	}
 	for i := range unread {
