@@ -99,7 +99,7 @@ func (s *Snapshot) takeRing(a *Area, capacity uint32) error {
 	}
 	a.Aio = &AioRing{Capacity: capacity, Head: h.Head % h.Slots}
 	unread := (h.Slots + h.Tail - a.Aio.Head) % h.Slots
-	if unread >= h.Slots/2 { // a new context may keep the other half for other CPUs
+	if unread >= h.Slots/4*3 { // one CPU may not get the last batch of slots; see get_reqs_available
 		return fmt.Errorf("it has %d unread AIO events; %w", unread, socket.ErrBusy)
 	}
 	for i := range unread {
@@ -162,7 +162,15 @@ func readCount(path string) (uint64, error) {
 }
 
 // makeAIO creates the contexts. All areas must be mapped, or the kernel might put a new ring in the place of one.
-func (r *Restorer) makeAIO() error {
+func (r *Restorer) makeAIO() (err error) {
+	if !slices.ContainsFunc(r.Areas, (*Area).isAIO) {
+		return nil
+	}
+	restore, err := keepOnOneCPU(r.p.PID) // each CPU that submits a request reserves more slots
+	if err != nil {
+		return fmt.Errorf("its AIO contexts: %w", err)
+	}
+	defer func() { err = cmp.Or(err, restore()) }()
 	for _, a := range r.Areas {
 		if !a.isAIO() {
 			continue
@@ -172,6 +180,22 @@ func (r *Restorer) makeAIO() error {
 		}
 	}
 	return nil
+}
+
+func keepOnOneCPU(tid int) (restore func() error, _ error) {
+	var allowed, first unix.CPUSet
+	if err := unix.SchedGetaffinity(tid, &allowed); err != nil {
+		return nil, os.NewSyscallError("sched_getaffinity", err)
+	}
+	for cpu := 0; first.Count() == 0; cpu++ { // the set is never empty
+		if allowed.IsSet(cpu) {
+			first.Set(cpu)
+		}
+	}
+	set := func(cpus *unix.CPUSet) error {
+		return os.NewSyscallError("sched_setaffinity", unix.SchedSetaffinity(tid, cpus))
+	}
+	return func() error { return set(&allowed) }, set(&first)
 }
 
 func (r *Restorer) makeRing(a *Area) error {
