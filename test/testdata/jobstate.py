@@ -119,6 +119,15 @@ def half_closed():
     return lambda: peer.send(b"x") and select.select([shut], [], [], 20)[0] and shut.recv(1) == b"x"
 
 
+@checks.append
+def bound_only():
+    s = socket.socket()
+    s.bind(("127.0.0.1", 0))
+    name = s.getsockname()
+    return lambda: (s.getsockname() == name and fails(socket.socket().bind, name) is OSError and
+                    fails(socket.create_connection, name) is ConnectionRefusedError)
+
+
 def signal_driven(reader, writer):
     fcntl.fcntl(reader, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)

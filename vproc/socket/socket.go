@@ -101,7 +101,7 @@ func (s *State) Names() (local, remote netip.AddrPort) {
 // Reachable reports whether packets may come for it.
 func (s *State) Reachable() bool {
 	local, _ := s.Names()
-	return local.Port() != 0 && !s.Ended
+	return local.Port() != 0 && !s.Ended && !s.Bound
 }
 
 // Open makes a socket of its kind, in the network namespace of the calling thread.
@@ -135,10 +135,15 @@ func (s *State) Make(fd int) error {
 	if err := SetOptions(fd, s.Options); err != nil {
 		return err
 	}
+	local, remote := s.Names()
+	if s.Bound {
+		if err := unix.Bind(fd, SockaddrOf(local)); err != nil {
+			return fmt.Errorf("bind to %v: %w", local, err)
+		}
+	}
 	if !s.Reachable() {
 		return nil
 	}
-	local, remote := s.Names()
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return err
 	}
@@ -216,7 +221,7 @@ func (s *State) Remainder() *State {
 	rest := &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Remote: s.Remote, Options: s.Options,
 		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended, Multipath: s.Multipath,
 		Connecting: s.Connecting, Detached: s.Detached, PeerClosed: s.PeerClosed, Sibling: s.Sibling,
-		WriteShut: s.WriteShut}
+		WriteShut: s.WriteShut, Bound: s.Bound}
 	if c := s.Connection; c != nil {
 		rest.Connection = &Connection{Written: c.Written[c.Sent:], WrittenAt: c.WrittenAt + c.Sent,
 			WriteShut: c.WriteShut}

@@ -41,6 +41,7 @@ type State struct {
 	Detached      bool                   `protobuf:"varint,14,opt,name=detached,proto3" json:"detached,omitempty"`                       // it is restored among the target's own sockets
 	PeerClosed    bool                   `protobuf:"varint,15,opt,name=peer_closed,json=peerClosed,proto3" json:"peer_closed,omitempty"` // of a detached connection: the other end no longer exists
 	Sibling       bool                   `protobuf:"varint,16,opt,name=sibling,proto3" json:"sibling,omitempty"`                         // a socket that was described earlier has the same address: SO_REUSEPORT
+	Bound         bool                   `protobuf:"varint,17,opt,name=bound,proto3" json:"bound,omitempty"`                             // a TCP socket that has an address, but neither listens nor connects
 	WriteShut     bool                   `protobuf:"varint,70,opt,name=write_shut,json=writeShut,proto3" json:"write_shut,omitempty"`    // of UDP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -184,6 +185,13 @@ func (x *State) GetPeerClosed() bool {
 func (x *State) GetSibling() bool {
 	if x != nil {
 		return x.Sibling
+	}
+	return false
+}
+
+func (x *State) GetBound() bool {
+	if x != nil {
+		return x.Bound
 	}
 	return false
 }
@@ -377,7 +385,7 @@ var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\n" +
 	"\x19vproc/socket/socket.proto\x12\n" +
-	"ssi.socket\"\x82\x04\n" +
+	"ssi.socket\"\x98\x04\n" +
 	"\x05State\x12\x16\n" +
 	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\x05R\bprotocol\x12\x14\n" +
@@ -400,7 +408,8 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\bdetached\x18\x0e \x01(\bR\bdetached\x12\x1f\n" +
 	"\vpeer_closed\x18\x0f \x01(\bR\n" +
 	"peerClosed\x12\x18\n" +
-	"\asibling\x18\x10 \x01(\bR\asibling\x12\x1d\n" +
+	"\asibling\x18\x10 \x01(\bR\asibling\x12\x14\n" +
+	"\x05bound\x18\x11 \x01(\bR\x05bound\x12\x1d\n" +
 	"\n" +
 	"write_shut\x18F \x01(\bR\twriteShut\"H\n" +
 	"\x06Option\x12\x14\n" +

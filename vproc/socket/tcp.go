@@ -120,9 +120,11 @@ func (s *State) lookAtTCP(fd int) error {
 		return fmt.Errorf("the socket is connecting; %w", ErrBusy)
 	case unix.BPF_TCP_CLOSE:
 		unread, _ := unix.IoctlGetInt(fd, unix.SIOCINQ)
-		if s.Ended = s.ReadShut; s.Reachable() || unread > 0 {
-			return fmt.Errorf("the socket is not connected, but is bound to a port or has unread data; %w", ErrBusy)
+		if unread > 0 {
+			return fmt.Errorf("the socket is not connected, but has unread data; %w", ErrBusy)
 		}
+		local, _ := s.Names()
+		s.Ended, s.Bound = s.ReadShut, !s.ReadShut && (local.Port() != 0 || !local.Addr().Unmap().IsUnspecified())
 	default:
 		s.Connection = &Connection{}
 	}

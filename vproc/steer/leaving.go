@@ -83,7 +83,9 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 			return d.sockets[i], nil
 		}
 	}
-	if !state.Reachable() {
+	if state.Bound && (!d.Detach || !l.flow.detachable()) { // no route would follow its listen(2) or connect(2)
+		return nil, fmt.Errorf("the socket is not connected, but is bound to a port or address; %w", socket.ErrBusy)
+	} else if !state.Reachable() {
 		return l, nil
 	}
 	if len(d.sockets) == 0 && d.pidfd >= 0 { // a connection that a listener passes on is of no process
