@@ -91,11 +91,11 @@ func (c *cgroups) set(name, file, value string) error {
 // usage returns the CPU time of name and all below it.
 func (c *cgroups) usage(name string) (time.Duration, error) {
 	stat, err := c.root.ReadFile(path.Join(name, "cpu.stat"))
-	var usec time.Duration
+	var usec int64
 	if err == nil {
 		_, err = fmt.Sscanf(string(stat), "usage_usec %d", &usec)
 	}
-	return usec * time.Microsecond, err
+	return time.Duration(usec) * time.Microsecond, err
 }
 
 // kill sends SIGKILL to every process in name and below it.
