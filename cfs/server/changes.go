@@ -29,8 +29,8 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		}
 		reply.Count, reply.Errno = m.repeat(r)
 	} else {
-		if r.Op == rpc.Write && next.Op == rpc.Write && next.Changes(r.File) {
-			r.Time = time.Time{} // the next write sets the mtime
+		if setsSameMtime(r, next) {
+			r.Time = time.Time{}
 		}
 		count, err := s.apply(l, r)
 		reply.Count = count
@@ -65,6 +65,11 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		s.announce(l, r, reply.Entries)
 	}
 	return nil
+}
+
+// setsSameMtime reports whether the next change overwrites the only mtime that r sets.
+func setsSameMtime(r *rpc.Request, next rpc.Preview) bool {
+	return next.Op == r.Op && (r.Op == rpc.Write && next.Changes(r.File) || r.Op == rpc.Unlink && next.Changes(r.Dir))
 }
 
 // isSuperseded reports whether the answer to a successful change needs no entry for one of its files. A client takes
