@@ -269,7 +269,8 @@ static void shell(const char *script)
 		errx(1, "%s: failed", script);
 }
 
-/* The load consists of tasks with idle priority, which delay nothing. They end with this process. */
+/* The load consists of tasks that must delay nothing. Idle priority is not enough: once the scheduler has picked such
+ * a task, it keeps the CPU until the next tick, unless it yields. The tasks end with this process. */
 static void levelled(int count)
 {
 	char *job[] = {"/srv/job", "node", "0", "1", 0};
@@ -281,7 +282,7 @@ static void levelled(int count)
 			for (int fd = open("/proc/self/autogroup", O_WRONLY); fd >= 0 && write(fd, "19", 2) < 0 && errno == EAGAIN;)
 				;
 			for (sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0});;)
-				;
+				sched_yield();
 		}
 	for (int status; count > 0; usleep(3000)) {
 		pid_t pid;
