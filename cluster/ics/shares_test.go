@@ -17,6 +17,7 @@ func TestUsersShareCalls(t *testing.T) {
 	tn := newNet(t)
 	small := func(c *Config) { c.Limits.CallsPerConn = limit }
 	one, two := tn.start(1, small), tn.start(2, small)
+	two.echo.started = make(chan string, 2*limit) // a call that is canceled while it queues may still start
 	tn.view(1)
 	flood, cancel := context.WithCancel(rate.WithUser(t.Context(), 1001))
 	defer cancel()
