@@ -95,6 +95,8 @@ type ExecResumption struct {
 	Forwarder bool `json:"heir,omitempty"`
 	// Restarts reports that the forwarder runs in rexecd, so the exit of its process does not end it.
 	Restarts bool `json:"restarts,omitempty"`
+	// Placed reports that the command has the caller's PID.
+	Placed bool `json:"placed,omitempty"`
 }
 
 // ExecRevoke is the method by which rexecd revokes the token of a killed caller. It succeeds once the command neither

@@ -45,6 +45,19 @@ D=$(mktemp -dp /srv) NODES='%s' PROBE='%s'
 	}
 }
 
+// TestLocationIsRestored: the home node learns where a process runs from its surrogate, if the node daemon has died
+// before it could record that.
+func TestLocationIsRestored(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("wan"))
+	c.Script(1, "setsid -f sh -c 'echo $$ >/run/pid; exec sleep 600' </dev/null >/dev/null 2>&1")
+	c.WaitOutput(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
+	c.Script(1, "P=$(cat /run/pid); migrate 2 $P; until ssi kill -0 $P; do :; done; rm /run/ssi/surrogates/$P*")
+	c.KillDaemon(1, "node")
+	c.WaitOutput(1, "echo on $(where_pid $(cat /run/pid))", "on 2")
+	c.Script(1, "P=$(cat /run/pid); migrate 3 $P; kill $P")
+}
+
 // countSignals counts signal 40 until it gets signal 41, which the kernel delivers last. Its arguments are a directory
 // and the number of bytes to allocate.
 const countSignals = `import os, signal, sys

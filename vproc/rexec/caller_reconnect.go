@@ -71,7 +71,8 @@ func (c *caller) resume(ctx context.Context, stream *resume.Stream) error {
 	if c.opened.Load() {
 		method, params = api.ExecResume,
 			&api.ExecResumption{Node: c.opts.Node, Token: c.request.Token, Received: stream.Received(),
-				Forwarder: c.forwarder, Restarts: c.forwarder && c.saved != nil}
+				Forwarder: c.forwarder, Restarts: c.forwarder && c.saved != nil,
+				Placed: c.saved != nil && c.saved.Progress().Placed}
 	}
 	conn, _, err := c.upgrade(ctx, method, params)
 	if err != nil {

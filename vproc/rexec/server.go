@@ -74,6 +74,8 @@ type Server struct {
 	own    proc.Own
 	views  viewCache
 
+	locator *locator
+
 	relays  int             // number of relays; handlers.mu guards these three fields
 	streams int             // number of streams from other nodes
 	watched map[id.PID]bool // see watchSurrogate
@@ -88,7 +90,7 @@ func NewServer(c Config) (*Server, error) {
 		c.Places = place.New(c.Node)
 	}
 	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, pool: newStreamPool(),
-		watched: map[id.PID]bool{}}
+		locator: newLocator(c.Places), watched: map[id.PID]bool{}}
 	expired, err := s.killExpired()
 	if err != nil {
 		s.cancel()
@@ -125,14 +127,14 @@ func (s *Server) watchSurrogate(pid id.PID) {
 	})
 }
 
-// Forsaken reports whether pid is a surrogate without a relay, which cannot learn of its process's exit. If so, it
-// forgets the location, so that signals reach the surrogate, which may be stopped.
+// Forsaken reports whether pid is a surrogate that has been without a relay, and so may not learn of its process's
+// exit. If it still has none, Forsaken forgets the location, so that signals reach even a stopped surrogate.
 func (s *Server) Forsaken(pid id.PID) bool {
 	s.mu.Lock()
 	is := s.watched[pid]
 	s.mu.Unlock()
 	if is {
-		s.c.Places.Back(pid)
+		s.locator.forget(pid)
 	}
 	return is
 }

@@ -32,6 +32,7 @@ type relay struct {
 	identity  proc.Place // the caller's identity, if it is a surrogate
 	resumable bool       // the command outlives this relay, and the caller can reconnect
 	retried   bool       // the command may have started already
+	placed    bool       // a caller that reconnects has reported that the command has its PID
 
 	locks      *lockWatch   // nil if the caller has no locks
 	beforeSend func() error // if not nil, it must succeed before the request is sent; its result is constant
@@ -83,8 +84,9 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
 		s.c.Places.Returned(pid)
-	case !in.Forwarder && s.c.Places.Elsewhere(pid) != 0:
-		s.c.Places.Away(pid, in.Node)
+	case !in.Forwarder && (in.Placed || s.c.Places.Elsewhere(pid) != 0):
+		r.placed = in.Placed
+		s.locator.connecting(pid, in.Node)
 	}
 	if !in.Forwarder { // a forwarder's command has the original caller's identity
 		if own, ok := proc.RelativesOf(call.Peer.PID); ok {
@@ -276,12 +278,12 @@ func (r *relay) run(local net.Conn) {
 	})
 	r.copyToCaller(local, &g, done)
 	close(done)
-	switch pid := id.PID(r.identity.PID); {
-	case pid == 0:
-	case r.resultSent.Load():
-		r.s.c.Places.Back(pid)
-	default: // the caller may reconnect
-		r.s.watchSurrogate(pid)
+	if pid := id.PID(r.identity.PID); pid != 0 {
+		if r.s.locator.disconnected(pid, r); r.resultSent.Load() {
+			r.s.locator.forget(pid)
+		} else { // the caller may reconnect
+			r.s.watchSurrogate(pid)
+		}
 	}
 	g.Wait()
 }
@@ -376,9 +378,10 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 		if k == protocol.KindOpened {
 			relatives = protocol.DecodeRelatives(data)
 		}
-		if k == protocol.KindPlaced && r.identity.PID != 0 || k == protocol.KindOpened && len(relatives) > 0 {
+		if k == protocol.KindPlaced && r.identity.PID != 0 ||
+			k == protocol.KindOpened && (r.placed || len(relatives) > 0) {
 			if r.identity.PID != 0 {
-				r.s.c.Places.Away(id.PID(r.identity.PID), r.node)
+				r.s.locator.connected(id.PID(r.identity.PID), r)
 			}
 			for _, pid := range relatives {
 				g.Go(func() { r.watchRelative(pid, done) })
