@@ -94,8 +94,7 @@ func startFaultRun(t *testing.T, defaultWorkloads string) *faultRun {
 	c.Install("faults/supervisor.py", "faults/workloads.py")
 	c.Script(1, faultSupervisor+" setup; find /srv/faults /srv/d -exec sync /srv {} +")
 
-	logs := cmp.Or(os.Getenv("SSI_TEST_LOGS"), t.TempDir())
-	testkit.Must(t, os.MkdirAll(logs, 0o755))
+	logs := faultLogDir(t)
 	trace := harness.CreateFile(t, logs+"/events", "")
 	t.Cleanup(func() {
 		testkit.Must(t, trace.Close())
@@ -108,6 +107,24 @@ func startFaultRun(t *testing.T, defaultWorkloads string) *faultRun {
 		c.startServices()
 	}
 	return c
+}
+
+// faultLogDir creates the directory for the trace and the nodes' logs. It remains if the test fails.
+func faultLogDir(t *testing.T) string {
+	if dir := os.Getenv("SSI_TEST_LOGS"); dir != "" {
+		testkit.Must(t, os.MkdirAll(dir, 0o755))
+		return dir
+	}
+	dir, err := os.MkdirTemp("", "ssi-faults-")
+	testkit.Must(t, err)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("the trace and the logs of the nodes are in %s", dir)
+		} else {
+			testkit.Must(t, os.RemoveAll(dir))
+		}
+	})
+	return dir
 }
 
 func (c *faultRun) logf(format string, args ...any) {
@@ -218,7 +235,7 @@ func (c *faultRun) restoreWorkers() bool {
 func (c *faultRun) logStatus() {
 	for _, n := range harness.FirstNodes(faultNodes) {
 		out, _, err := c.Console(c.Context(), n, "timeout", "-sKILL", "20", "sh", "-c",
-			"tail -5 /run/faults.log; ps -eLo pid,stat,wchan:30,comm | uniq | grep -Ev 'futex.*ssi|poll|sleep'; ssi status; ssi cfs status")
+			"tail -5 /run/faults.log; ps -eLo pid,stat,wchan:30,comm | uniq | grep -Ev 'futex.*ssi|poll|sleep'; ssi status; ssi cfs status; grep -r . /run/ssi/surrogates")
 		c.T.Logf("node %d (%v):\n%s", n, err, out)
 	}
 	for _, n := range harness.FirstNodes(faultNodes) {
