@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -96,6 +97,40 @@ func TestCtimeOfTemporaryFile(t *testing.T) {
 	if there, here := statOf(t, c.Dir(2)+"/tmp"), statOf(t, path); there.Ctim != here.Ctim {
 		t.Errorf("the ctime is %v on the writer and %v on another node", here.Ctim, there.Ctim)
 	}
+}
+
+// The attributes that tar(1) compares do not change when the server answers for a directory or a new file.
+func TestAttributesAreStable(t *testing.T) {
+	c := startCounted(t, Options{Delay: 10 * time.Millisecond})
+	run := func(script string) {
+		if out, err := c.Command(c.Dir(1), script).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", script, err, out)
+		}
+	}
+	run("mkdir warm; : >warm/f") // fetches spare inodes
+	var last unix.Stat_t
+	for _, step := range []struct{ script, path string }{
+		{"mkdir d", "/d"},
+		{": >d/empty", "/d/empty"},
+		{"for i in 1 2 3; do : >d/$i; done", "/d"},
+		{"chmod 700 d", "/d"},
+		{"mv d e", "/e"},
+		{"rm e/empty", "/e"},
+	} {
+		run(step.script)
+		early := statOf(t, c.Dir(1)+step.path)
+		c.Do(Sync(1))
+		late := statOf(t, c.Dir(1)+step.path)
+		if early.Ctim != late.Ctim || early.Size != late.Size || early.Ctim.Nano() <= last.Ctim.Nano() {
+			t.Errorf("after %s: %+v, then %+v; before it: %+v", step.script, early, late, last)
+		}
+		last = late
+	}
+	there, here := statOf(t, c.Dir(2)+"/e"), statOf(t, c.Dir(1)+"/e")
+	if there.Ctim != here.Ctim || there.Size != here.Size {
+		t.Errorf("the writer has %+v, and another node %+v", here, there)
+	}
+	run("for i in $(seq 20); do mkdir t$i; echo a >t$i/f; : >t$i/empty; tar czf t.tar t$i || exit; done")
 }
 
 // Other files show the server's ctime and blocks, although the answer to a write invalidates no attributes.

@@ -91,7 +91,7 @@ func (q *request) getattr(n *inode) unix.Errno {
 
 // awaitExactAttr waits for the answer to the last change of a held file, because only the server knows the ctime and
 // block count. Directories and new files are exempt: the kernel reads their attributes to check permissions, which
-// would cost one round trip per new name. So are temporary files.
+// would cost one round trip per new name. So are temporary files. See predictedState.
 func (q *request) awaitExactAttr(n *inode) unix.Errno {
 	last := n.lastChange
 	if last == nil || n.dir != nil || !last.awaited && n.fixCtime() || last.op == rpc.Create {

@@ -79,7 +79,7 @@ type inode struct {
 	mappingState
 	rejectedState
 	handoverState
-	temporaryState
+	predictedState
 	localLockState
 	prefetchState
 }

@@ -38,6 +38,8 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
 		case i >= 0 && n.pending == 0:
 			c.applyReplyAttr(n, &reply.Entries[i].Attr)
+		case i >= 0 && n.dir != nil: // the best estimate while changes keep coming
+			n.attr.Size, n.attr.Blocks = reply.Entries[i].Attr.Size, reply.Entries[i].Attr.Blocks
 		case i < 0 && reply.Errno == 0 && rpc.Type(n.handle) == unix.S_IFDIR && removedDir(ch.request()) == n.handle:
 			c.markGone(n) // the server could not retain the removed directory
 		}
