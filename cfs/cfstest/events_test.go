@@ -2,6 +2,7 @@ package cfstest_test
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -105,6 +107,33 @@ func TestEvents(t *testing.T) {
 		}
 		if trees[0] != trees[1] {
 			t.Errorf("%s: the watcher's node has\n%s, want\n%s", script, trees[1], trees[0])
+		}
+	}
+}
+
+// After a flush on both nodes, an existing watch has the events of all earlier changes, and a new watch gets none.
+func TestFlushEvents(t *testing.T) {
+	c := startCounted(t, Options{})
+	flush := func() {
+		for _, node := range []int{2, 1} {
+			if _, err := unix.Getxattr(c.Dir(node), sys.CFSFlushEvents, nil); !errors.Is(err, unix.ENODATA) {
+				t.Fatalf("flush on node %d: %v", node, err)
+			}
+		}
+	}
+	for i := range 20 {
+		dir := fmt.Sprint("/", i)
+		testkit.Must(t, os.Mkdir(c.Dir(1)+dir, 0o755))
+		testkit.Must(t, os.Mkdir(c.Dir(2)+dir+"/early", 0o755))
+		flush()
+		w := watch(t, c.Dir(1), dir)
+		testkit.Must(t, os.Mkdir(c.Dir(2)+dir+"/late", 0o755))
+		flush()
+		if n, err := unix.IoctlGetInt(w.fd, unix.TIOCINQ); err != nil || n == 0 {
+			t.Fatalf("the flush has not delivered the event: %v", err)
+		}
+		if events := w.until("late"); len(events) > 0 {
+			t.Fatalf("the new watch has got %q", events)
 		}
 	}
 }

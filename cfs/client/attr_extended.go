@@ -10,6 +10,7 @@ import (
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
+	"ssi/internal/sys"
 )
 
 // The maximum number of cached replies per file, and the maximum size of each in bytes.
@@ -24,6 +25,8 @@ type xattr struct {
 func (q *request) getxattr(n *inode) unix.Errno {
 	if q.isHomeXattr(n) {
 		return q.answerHomeXattr(n)
+	} else if q.Name == sys.CFSFlushEvents {
+		return q.flushEvents()
 	}
 	r := &rpc.Request{Op: rpc.Getxattr, File: n.handle, Name: q.Name}
 	x := xattr{errno: unix.ENODATA}

@@ -15,9 +15,9 @@
 // # Avoiding round trips
 //
 // The client grants the locks on a file that only this node uses (lock_local.go). It keeps the small files that it has
-// written (content.go), and predicts the attributes of temporary files (attr_temporary.go). It fetches tokens,
-// listings and contents ahead of a program that walks a tree (prefetch_detect.go, prefetch.go). In a directory that
-// several nodes keep changing, it defers a revocation briefly (token_turn.go).
+// written (content.go), and predicts the attributes of directories and new files (attr_predicted.go). It fetches
+// tokens, listings and contents ahead of a program that walks a tree (prefetch_detect.go, prefetch.go). In a directory
+// that several nodes keep changing, it defers a revocation briefly (token_turn.go).
 //
 // # Kernel caches
 //
@@ -43,7 +43,8 @@
 //
 // # Migration
 //
-// Root moves a process's locks (lock_migrate.go) and its unreported write errors (handover.go) by ioctl(2).
+// Root moves a process's locks (lock_migrate.go) and its unreported write errors (handover.go) by ioctl(2). It
+// flushes the pending inotify events when it moves a watch (notify_flush.go).
 //
 // # Passthrough
 //

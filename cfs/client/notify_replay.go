@@ -30,6 +30,10 @@ type notifyState struct {
 	droppedAt     time.Time                   // when an event for a watched inode was last dropped
 	nextWatchScan time.Time                   // earliest time of the next scan for watches
 	replayTargets map[replayName]replayTarget // the names of the event being replayed
+
+	eventsQueued, eventsDone  uint64 // running totals; an event is done when it has been replayed or found unwatched
+	eventsAwaited             uint64 // the value of eventsDone that the last flushEvents waits for
+	eventDone, flushRequested notifier
 }
 
 // handleEvents handles change events from the server.
@@ -47,6 +51,7 @@ func (c *Client) handleEvents(events []rpc.Request) {
 			}
 		} else if c.affects(&e, func(n *inode) bool { return true }) {
 			c.events = append(c.events, e)
+			c.eventsQueued++
 		}
 	}
 	if len(outdated) > 0 && c.root != nil {
@@ -103,7 +108,9 @@ func (c *Client) replayEvents() error {
 		maybeWatched := e.Op.Names() && c.affects(&rpc.Request{File: e.File, Other: e.Other},
 			func(n *inode) bool { return !c.watched(n) })
 		if searched == 0 && (!wanted || maybeWatched) {
-			c.sleep(nil, time.After(time.Until(c.nextWatchScan)))
+			if c.eventsAwaited <= c.eventsDone {
+				c.sleep(c.flushRequested.next(), time.After(time.Until(c.nextWatchScan)))
+			}
 			searched = len(c.events)
 			c.scanWatches()
 			continue
@@ -115,6 +122,8 @@ func (c *Client) replayEvents() error {
 		if n := c.handles[removedDir(&e)]; n != nil {
 			c.releaseRemovedDir(n)
 		}
+		c.eventsDone++
+		c.eventDone.wake()
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ const (
 
 	Fsync    // File, Flags (1: fdatasync), Length (Confirms), Offset, Time, Atime: Count identifies a loss
 	Sync     // all changes so far become stable: Count identifies the latest loss in the file system, if any
-	Statfs   // Data, a unix.Statfs_t
+	Statfs   // Flags (FlushEvents): Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes
 	TestLock // File, Lock: Lock
 	SetLock  // File, Lock, UID, Flags (Wait, Granted, or Inherit with Offset)
@@ -101,6 +101,10 @@ const (
 	// Granted reports a lock that the client has set or removed by itself; see LocalLocks. It has no answer.
 	Granted = 4
 )
+
+// FlushEvents makes a Statfs ask only for the events that the server has gathered, which precede the empty reply. The
+// server of release e6d5524d ignores it.
+const FlushEvents = 1
 
 // Confirms is the Length of an Fsync whose Offset identifies the last loss that the client knows for the file. The
 // server repeats its report until then. Without Confirms it reports a loss once.

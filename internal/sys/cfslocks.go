@@ -44,6 +44,11 @@ const (
 	CFSSetWriteError = 1<<30 | 4<<16 | 'C'<<8 | 0xf7 // _IOW
 )
 
+// CFSFlushEvents is an extended attribute that no file has. Reading it on CFS returns once this node's changes have
+// reached the server, and the changes that the server has from other nodes have reached the local inotify(7) watches.
+// Unlike an ioctl it needs no open file, whose opening would itself be an event.
+const CFSFlushEvents = "trusted.ssi.flush_events"
+
 // CFSSupervise ties the processes that the caller starts to the locks of this open file description. They are stopped
 // while the node's lease has lapsed, and killed if the locks are lost.
 const CFSSupervise = 'C'<<8 | 0xe0 // _IO

@@ -174,6 +174,27 @@ onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write
 	c.Expect(nil, harness.DialogPrelude+"run /srv/nouns /srv; ask; for n in 2 3 2; do migrate $n $P >/dev/null; ask; done; end", "^(ok\n){4}status 42\n$")
 }
 
+// TestCFSMovedWatches: a migrating process gets the event of each change once, whenever and wherever it is made.
+func TestCFSMovedWatches(t *testing.T) {
+	c := harness.StartCFS(t, 3)
+	c.Expect(nil, evaluator+`mkdir /srv/w; evaluate 'import threading
+i, log, seen = c.inotify_init(), os.open("/srv/w/log", os.O_WRONLY | os.O_CREAT), []
+c.inotify_add_watch(i, b"/srv/w", 0x100)
+def watch():
+    while "end" not in seen: seen.extend(name.rstrip(b"\0").decode() for (name,) in struct.iter_unpack("16x16s", os.read(i, 4096)))
+t = threading.Thread(target=watch); t.start()
+def wrong():
+    t.join(); return [name for name in os.listdir("/srv/w") if name != "log" and seen.count(name) != 1]'; ask 1
+for n in 1 2 3; do
+	onnode -n $n sh -c 'i=0; until [ -e /srv/stop ]; do mkdir /srv/w/$0-$((i += 1)); sleep 0.3; done' $n 3>&- 4<&- & makers="$makers $!"
+done
+moved=0; while [ $moved -lt 45 ]; do
+	mkdir /srv/w/before$((tries += 1))
+	if why=$(migrate $(((moved + 1) % 3 + 1)) $P 2>&1); then moved=$((moved + 1)); else echo "$why" | grep -v 'unread events'; fi
+done
+: >/srv/stop; wait $makers; mkdir /srv/w/end; ask 'wrong()'; end`, `^1\n\[\]\nstatus 0\n$`)
+}
+
 // TestCFSMovedMapping: two processes count in one page of a file while one of them migrates from node to node.
 func TestCFSMovedMapping(t *testing.T) {
 	c := harness.StartCFS(t, 3)

@@ -10,16 +10,29 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/sys"
 	"ssi/vproc/socket"
 )
 
 // Values of an inotify are the number, the mask and the Inode of each watch.
+//
+// Events cannot be put into an inotify queue, so a process migrates only with an empty one. To lose or repeat no
+// event, the watches of both nodes overlap: the target drains the events that CFS still holds and sets its watches,
+// and then the source checks once more that it has had none (CheckWatches).
+
+// watchedFiles is the part of a Snapshot that CheckWatches needs.
+type watchedFiles struct {
+	inotifies  []int             // descriptors of this process
+	watchedCFS map[uint64]string // the path of a watched file on each CFS device
+}
+
+const kindInotify = "inotify"
 
 func isInotify(f *openFile) bool { return f.link == "anon_inode:inotify" }
 
 func describeInotify(s *Snapshot, f *openFile) error {
-	if n, err := unix.IoctlGetInt(f.own, unix.TIOCINQ); err != nil || n > 0 {
-		return cmp.Or(err, fmt.Errorf("there are unread events; %w", socket.ErrBusy))
+	if err := checkNoEvents(f.own); err != nil {
+		return err
 	}
 	for line := range strings.Lines(string(f.info)) {
 		var number, inode, device, mask, ignored, size uint64
@@ -39,8 +52,48 @@ func describeInotify(s *Snapshot, f *openFile) error {
 			return fmt.Errorf("the file system does not identify the file of watch %d: %w", number, err)
 		}
 		f.Values = append(f.Values, number, mask, uint64(n))
+		if device := s.Inodes[n-1].Device; s.cfs[device] {
+			s.watchedCFS[device] = s.links[n-1]
+		}
 	}
+	own, err := unix.FcntlInt(uintptr(f.own), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	s.held, s.inotifies = append(s.held, own), append(s.inotifies, own)
 	return sharedWith(s.others.sharer(f))
+}
+
+func checkNoEvents(inotify int) error {
+	if n, err := unix.IoctlGetInt(inotify, unix.TIOCINQ); err != nil || n > 0 {
+		return cmp.Or(err, fmt.Errorf("there are unread events; %w", socket.ErrBusy))
+	}
+	return nil
+}
+
+// flushEvents reads sys.CFSFlushEvents. Other file systems, and the cfs daemon of release e6d5524d, do nothing.
+func flushEvents(path string, getxattr func(path, name string, value []byte) (int, error)) error {
+	_, err := getxattr(path, sys.CFSFlushEvents, nil)
+	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
+		return nil
+	}
+	return err
+}
+
+// CheckWatches has CFS deliver the pending events of the watched files, and fails with socket.ErrBusy if the process
+// has an unread event. A migration must call it again when the target is ready.
+func (s *Snapshot) CheckWatches() error {
+	for _, path := range s.watchedCFS {
+		if err := flushEvents(path, unix.Lgetxattr); err != nil {
+			return fmt.Errorf("wait for its inotify events: %w; %w", err, socket.ErrBusy)
+		}
+	}
+	for _, fd := range s.inotifies {
+		if err := checkNoEvents(fd); err != nil {
+			return fmt.Errorf("a file that it watches with inotify has changed: %w", err)
+		}
+	}
+	return nil
 }
 
 // takeWatched finds a file by its handle, in a mount of the process that has its device.
@@ -89,16 +142,43 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	return s.numbers[key], nil
 }
 
+// startWatches creates the inotify descriptors of a process that will be restored after the commit.
+func (r *Restorer) startWatches() error {
+	for _, f := range r.Files {
+		if f.Kind == kindInotify {
+			if _, err := reopenInotify(r, f); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 func reopenInotify(r *Restorer, f *File) (int, error) {
 	const setNext = 0x40044900 // INOTIFY_IOC_SETNEXTWD
-	fd, err := r.keep(unix.InotifyInit1(unix.IN_CLOEXEC))
-	if err != nil {
-		return -1, err
+	if fd, started := r.inotifies[f]; started {
+		return fd, nil
 	}
+	networked := map[uint64]int{} // a watched file of each device
 	for w := range slices.Chunk(f.Values, 3) {
 		if len(w) < 3 || w[2]-1 >= uint64(len(r.found)) {
 			return -1, ErrDamaged
 		}
+		if in := r.Inodes[w[2]-1]; in.Networked {
+			networked[in.Device] = r.found[w[2]-1]
+		}
+	}
+	flush := func() (err error) {
+		for _, file := range networked {
+			err = cmp.Or(err, flushEvents(ownLink(file), unix.Getxattr))
+		}
+		return err
+	}
+	fd, err := r.keep(unix.InotifyInit1(unix.IN_CLOEXEC))
+	if err = cmp.Or(err, flush()); err != nil { // the process has seen the earlier changes
+		return -1, err
+	}
+	for w := range slices.Chunk(f.Values, 3) {
 		if err := unix.IoctlSetInt(fd, setNext, int(w[0])); err != nil {
 			return -1, err
 		}
@@ -106,5 +186,6 @@ func reopenInotify(r *Restorer, f *File) (int, error) {
 			return -1, fmt.Errorf("watch %s: %w", r.Inodes[w[2]-1].Path, err)
 		}
 	}
-	return fd, nil
+	r.inotifies[f] = fd
+	return fd, flush() // the source must learn of this node's changes until now
 }

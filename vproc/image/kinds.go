@@ -30,7 +30,7 @@ var kinds = [...]kind{
 	{"signalfd", 1, anonymous("signalfd"), describeSignalfd, reopenSignalfd, nil},
 	{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
 	{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
-	{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
+	{kindInotify, 0, isInotify, describeInotify, reopenInotify, nil},
 	{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
 	{kindQueue, 0, isQueue, describeQueue, reopenQueue, nil},
 	{"pipe", 2, isPipe, describePipe, reopenPipe, nil},

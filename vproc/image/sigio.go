@@ -65,7 +65,7 @@ func (f *File) signalsInStep() bool {
 // signalsLate reports whether a file can become ready before it is set up to send a signal. Its owner then gets one
 // SIGIO in any case, which asks a program to look at all its files.
 func (f *File) signalsLate() bool {
-	return f.Kind == kindSteered || f.Kind == "inotify" || f.Kind == kindFifo || f.isPty()
+	return f.Kind == kindSteered || f.Kind == kindInotify || f.Kind == kindFifo || f.isPty()
 }
 
 func (f *File) isPty() bool { return f.Kind == kindMaster || f.Kind == kindSlave }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"ssi/internal/errno"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 )
@@ -21,6 +22,12 @@ func (g group) carryShmFiles(set *image.Set) *image.ShmFiles {
 // commit is step 5. It ends the processes here, children first, and resumes their copies. The first success commits
 // the whole group. A member that fails after that is killed if it would keep only half of a shared resource.
 func (g group) commit(eng *Engine, share bool, shm *image.ShmFiles) (err error) {
+	for _, m := range g {
+		if err := m.snapshot.CheckWatches(); err != nil {
+			g.discardCopies()
+			return g.wrapError(m, errno.New(errno.Stale, "", 0, "%w", err))
+		}
+	}
 	for _, m := range g {
 		defer func() {
 			if m.p != nil {

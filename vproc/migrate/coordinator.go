@@ -20,6 +20,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/rate"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/internal/poll"
@@ -153,10 +154,17 @@ func (co *Coordinator) migrate(ctx context.Context, m *source) error {
 	}
 	order := m.order
 	err := co.attempt(ctx, m)
-	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
+	if !errno.Is(err, errno.Stale) || m.Call != nil || m.Memory == api.MemoryPre { // see sendAhead and group.commit
+		return err
+	}
+	busy, cancel := context.WithTimeout(co.lifetime, busyTimeout)
+	defer cancel()
+	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
 		*m = source{order: order}
 		m.NoPrecopy = true
-		err = co.attempt(ctx, m)
+		if err = co.attempt(ctx, m); !errno.Is(err, errno.Stale) {
+			break
+		}
 	}
 	return err
 }

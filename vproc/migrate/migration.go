@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"ssi/internal/errno"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -37,12 +38,13 @@ func (g group) migrate(eng *Engine) error {
 }
 
 // retryWhileBusy repeats attempt while it fails with socket.ErrBusy. A pending system call gets only one attempt.
+// After errno.Stale the streams are used up, so the Coordinator repeats the order.
 func (g group) retryWhileBusy(eng *Engine) (err error) {
 	busy, cancel := context.WithTimeout(eng.ctx, busyTimeout)
 	defer cancel()
 	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
 		err = sys.OnThread(func() error { return g.attempt(eng) })
-		if g[0].Call != nil || !errors.Is(err, socket.ErrBusy) {
+		if g[0].Call != nil || !errors.Is(err, socket.ErrBusy) || errno.Is(err, errno.Stale) {
 			break
 		}
 	}
