@@ -48,6 +48,31 @@ func TestWaits(t *testing.T) {
 	}
 }
 
+// An fsync that gets no quick answer counts as a wait, and does not delay other requests.
+func TestSlowFsyncDelaysNothing(t *testing.T) {
+	c := startCounted(t, Options{})
+	path := c.Dir(1) + "/f"
+	f := openFile(t, path, os.O_WRONLY|os.O_CREATE)
+	testkit.Must(t, writeAt(f, 0, "x"))
+	const syncs = 20
+	if waits := waitsOf(c, 1, func() {
+		for range syncs {
+			testkit.Must(t, f.Sync())
+		}
+	}); waits < syncs {
+		t.Errorf("%d calls of fsync count as %d waits", syncs, waits)
+	}
+	c.Do(Silence(1))
+	var syncer errgroup.Group
+	syncer.Go(f.Sync)
+	testkit.Eventually(t, "fsync to wait", func() bool { return c.Status(1).Waiting > 0 })
+	if data, err := os.ReadFile(path); err != nil || string(data) != "x" {
+		t.Errorf("read during fsync: %q, %v", data, err)
+	}
+	c.Do(Mend(1))
+	testkit.Must(t, syncer.Wait())
+}
+
 // Three nodes use temporary files in one directory, and leave it empty.
 func TestSharedTemporaryDirectory(t *testing.T) {
 	w, c := newWorkplace(t, waitFiles), Start(t, Options{Nodes: 3})

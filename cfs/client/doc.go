@@ -17,7 +17,8 @@
 // The client grants the locks on a file that only this node uses (lock_local.go). It keeps the small files that it has
 // written (content.go), and predicts the attributes of directories and new files (attr_predicted.go). It fetches
 // tokens, listings and contents ahead of a program that walks a tree (prefetch_detect.go, prefetch.go). In a directory
-// that several nodes keep changing, it defers a revocation briefly (token_turn.go).
+// that several nodes keep changing, it defers a revocation briefly (token_turn.go). An fsync briefly polls for its
+// answer (request_poll.go).
 //
 // # Kernel caches
 //

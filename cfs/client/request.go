@@ -193,7 +193,7 @@ func (q *request) checkSession() unix.Errno {
 
 // detach lets other requests be served while this one blocks. It must be called before releasing Client.mu.
 func (q *request) detach() {
-	if q.waitingSince.IsZero() {
+	if q.abandoned == nil {
 		q.waitingSince, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
 		q.Detach()
 		if !q.watching {
@@ -251,6 +251,9 @@ func (q *request) call(r *rpc.Request, onReply func(*rpc.Reply)) (*rpc.Reply, un
 		}
 		close(done)
 	})
+	if q.pollAnswer(done) && !q.stopped() {
+		return reply, reply.Errno
+	}
 	if e := q.wait(done); e != 0 {
 		return nil, e
 	}

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/spin"
 )
 
 // Conn is the server's end of a mount or of a character device.
@@ -24,6 +26,8 @@ type Conn struct {
 	end        context.CancelFunc
 	interrupts interrupts
 	await      func() bool // may wait for a request, and reports whether to go on
+
+	handlerSpinner spin.Spinner // belongs to the handler of ServeInline that has not detached
 
 	used chan struct{} // one for each buffer that is in use
 	mu   sync.Mutex

@@ -51,6 +51,9 @@ func Events(fd int, events int16) int16 {
 	return p[0].Revents
 }
 
+// Yield is sched_yield(2).
+func Yield() { _, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0) } // it cannot fail
+
 // Unpolled takes f, and returns a file for the same open file description that the runtime's poller does not watch.
 // The poller wakes a thread for each event on a non-blocking file, even if nothing waits for it. If no descriptor is
 // free, the result is f.
