@@ -79,7 +79,8 @@ func CheckNoUndo(p *inject.Process) error {
 	if err == nil && len(all) == 0 {
 		err = askUndo(api.MethodFindUndo, api.Undo{PID: int32(p.PID)}, &all)
 	}
-	if err != nil && !errors.Is(err, errNoRole) && !errno.Is(err, errno.NotFound) { // the latter: an older iod
+	unanswered := errors.Is(err, errNoRole) || errno.Is(err, errno.NotFound) // the latter: an older iod
+	if err != nil && (!unanswered || knownToIOD(p.PID)) {
 		return fmt.Errorf("find its SEM_UNDO adjustments: %w", err)
 	} else if len(all) > 0 {
 		return fmt.Errorf("it holds semaphore %d of set %d with SEM_UNDO; %w", all[0].Number, all[0].Set,
