@@ -28,3 +28,23 @@ onnode 3 sh -c 'exec 5>far; rm far; echo >ready; cat go >&5' </dev/null & cat re
 migrate -j 2 $pid 2>&1 | grep -o 'shared with process'; echo late >go; wait
 until test -s got; do sleep 0.01; done; cat got`, "^shared with process\nlate\n$")
 }
+
+// TestJobKeepsLogging: a job that uses syslog(3) needs no relay. Its messages go to the log of its current node.
+func TestJobKeepsLogging(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	for _, n := range harness.FirstNodes(2) {
+		c.StartJob(n, "log", `exec /usr/bin/python3 -Suc 'import os, socket
+s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); s.bind("/dev/log"); os.chmod("/dev/log", 0o666); print("ready")
+while True: print(s.recv(999).decode())'`)
+		c.WaitOutput(n, "cat /run/log", "ready")
+	}
+	c.Script(1, `cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 -Sc 'import os, signal, syslog
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); syslog.syslog("first")
+print(os.getpid(), file=open("dialog", "w"), flush=True)
+signal.sigwait([signal.SIGUSR1]); syslog.syslog("second")' </dev/null >/dev/null 2>&1; cat dialog >pid`)
+	c.ExpectStatus(nil, "migrate -j 3 $(cat /srv/pid)", 1, "^$", "connect to /dev/log: no such file")
+	c.Script(1, "migrate -j 2 $(cat /srv/pid); kill -USR1 $(cat /srv/pid)")
+	c.WaitOutput(1, "cat /run/log", "first")
+	c.WaitOutput(2, "cat /run/log", "second")
+}

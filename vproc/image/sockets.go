@@ -35,6 +35,8 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		return cmp.Or(err, failed)
 	case name != "" && alone != nil:
 		return s.leaveNamed(f, name, kind)
+	case name == "" && kind == unix.SOCK_DGRAM && isSystemLog(peerName) && (s.Job != nil || s.keeper == nil):
+		return describeLog(f, peerName)
 	case name+peerName != "" && kind == unix.SOCK_DGRAM: // they are no pair
 		return s.leaveSocket(f, fmt.Errorf("the socket or its peer is bound to %s", cmp.Or(name, peerName)))
 	}
