@@ -13,7 +13,7 @@ import (
 // behind a # explains the line.
 const layers = `
 internal/id internal/retry internal/lazy internal/hostguard internal/invocation   # the identifiers; backoff; contexts; the kernel settings of a host; the request for a command
-internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
+internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sockmark internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/inspect internal/proc internal/spin internal/usock   # BPF iterators; a process in bytes; polling; the sockets of unix(7)
 internal/api internal/call internal/config internal/expiry internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
 vproc/inject                                         # system calls in other processes

@@ -45,7 +45,8 @@ type Config struct {
 // Director is that of one node, whether it directs, stands by, or only serves.
 type Director struct {
 	Config
-	wake    chan struct{}
+	wake, claimChanged chan struct{} // of capacity 1; for Run and announce
+
 	serving atomic.Pointer[bool] // nil: not known yet, and what an earlier daemon left goes on
 
 	held   claim        // what this daemon wrote last, while it directs
@@ -60,7 +61,7 @@ type Director struct {
 
 // New makes a Director.
 func New(c Config) *Director {
-	return &Director{Config: c, wake: make(chan struct{}, 1),
+	return &Director{Config: c, wake: make(chan struct{}, 1), claimChanged: make(chan struct{}, 1),
 		duty: duty{responders: map[netip.Addr]*netconf.Responder{}}}
 }
 
@@ -77,9 +78,11 @@ func (d *Director) Fence(string) {
 }
 
 func (d *Director) signal() {
-	select {
-	case d.wake <- struct{}{}:
-	default:
+	for _, c := range []chan struct{}{d.wake, d.claimChanged} {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -98,6 +101,7 @@ func (d *Director) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { d.watch(ctx) })
+	wg.Go(func() { d.announce(ctx) })
 	defer func() { d.tell(d.carryOut(ctx, orders{})) }()
 	for ctx.Err() == nil {
 		members, joined := d.Cluster.Members().Get()
@@ -164,7 +168,7 @@ func (d *Director) decide(ctx context.Context, members *member.View, o *orders) 
 	if s.from == 0 {
 		d.unused = nil
 	}
-	o.settings = s
+	o.settings, o.listens = s, d.direct && anyDrained(members)
 	var unfit, err error
 	if s.permits(self) {
 		o.links, unfit = s.links(self.Info, members.Nodes)

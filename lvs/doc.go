@@ -15,10 +15,11 @@
 //	settings.go   the state in the registry
 //	duty.go       a node's kernel configuration and network activity
 //	links.go      the network interfaces involved
+//	announce.go   telling the director candidates of this node's connections
 //
 // Run is the main loop and owns all state except that guarded by Director.mu, a leaf lock. Run starts one goroutine
-// that watches the registry, one per address being probed, and the goroutines of the responders and the relay. It
-// waits for all of them.
+// that watches the registry, one that announces connections, one per address being probed, and the goroutines of the
+// responders and the relay. It waits for all of them.
 //
 // The package supports up to config.MaxVirtual addresses, on Ethernet only. Failed operations are retried every
 // lookTime.

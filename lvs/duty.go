@@ -17,9 +17,13 @@ import (
 	"ssi/lvs/table"
 )
 
-// handoverTime is how long a director that has resigned takes no packets. Clients send them to it until they hear of
-// the next one, and it would reset the connections of other servers.
-const handoverTime = 250 * time.Millisecond
+const (
+	// handoverTime is how long a director that has resigned takes no packets after the next one should have announced
+	// itself. Clients send them to it until then, and it would reset the connections of other servers.
+	handoverTime = 250 * time.Millisecond
+	// learnTime is how long the successor of a drained director waits for the backends to announce their connections.
+	learnTime = 4 * firstRepeat
+)
 
 // orders say what a node is to do; the zero value is nothing.
 type orders struct {
@@ -29,6 +33,7 @@ type orders struct {
 	accepts  []netip.Addr // it takes packets for these
 	standsBy bool         // it could direct, or does
 	directs  bool
+	listens  bool // backends may hand over connections; anybody who can send to the interconnect could pretend that
 }
 
 // duty is what a node does in its kernel and on the wire.
@@ -52,10 +57,14 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 	if d.done.directs && !o.directs {
 		d.silence(nil)
 		resigned = errors.Join(netconf.Accept(nil, 0), d.forwardFor(o))
-		_ = retry.Pause(ctx, handoverTime) // the daemon ends: there is nothing to accept then
+		d.awaitSuccessor(ctx, o)
 	}
+	succeeds := o.directs && o.listens && d.done.standsBy && !d.done.directs
 	d.done = o
 	forwarded := cmp.Or(d.forwardFor(o), d.routeReplies(o))
+	if succeeds {
+		_ = retry.Pause(ctx, learnTime) // the daemon ends
+	}
 	if i := slices.IndexFunc(o.accepts, netip.Addr.Is4); !o.directs && i >= 0 {
 		forwarded = cmp.Or(forwarded, admitForwarded(d.selfInfo(), o.accepts[i]))
 	}
@@ -68,6 +77,22 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 		return cmp.Or(err, resigned, forwarded)
 	}
 	return cmp.Or(d.respond(o), forwarded)
+}
+
+// awaitSuccessor waits until clients no longer send to a director that has resigned, or the daemon ends.
+func (d *Director) awaitSuccessor(ctx context.Context, o orders) {
+	pause := handoverTime
+	if o.listens {
+		pause += learnTime
+		limited, cancel := context.WithTimeout(ctx, lookTime)
+		defer cancel()
+		for range retry.Until(limited, 10*time.Millisecond, 50*time.Millisecond) {
+			if next, _ := d.Who(); next != 0 && next != d.Cluster.Self() {
+				break
+			}
+		}
+	}
+	_ = retry.Pause(ctx, pause)
 }
 
 // hasIPVS loads it, if that was not tried.
@@ -110,7 +135,7 @@ func (d *Director) forwardFor(o orders) (failed error) {
 	vips := slices.DeleteFunc(slices.Clone(o.vips), func(a netip.Addr) bool { return !slices.Contains(d.unused, a) })
 	if kernel {
 		failed = d.kernel.SetRole(ipvs.Role{Directs: o.directs, Masquerade: o.Forwarding == config.ForwardMasquerade,
-			Link: o.sync, SyncID: o.vips[0].As16()[15], IPv6: o.syncIPv6})
+			Listens: o.directs && o.listens, Channel: o.sync})
 	}
 	if d.kernel != nil && (!kernel || failed != nil) {
 		failed, d.kernel = errors.Join(failed, d.kernel.Close()), nil

@@ -12,14 +12,14 @@ import (
 
 	"ssi/cluster/member"
 	"ssi/internal/netconf"
+	"ssi/lvs/ipvs"
 )
 
 // links are the interfaces that a director needs.
 type links struct {
-	of       map[netip.Addr]*net.Interface // where each virtual address, and the gateway, is asked for
-	gateway  string                        // that of the gateway, if there is one
-	sync     string                        // that of the interconnect
-	syncIPv6 bool                          // the interconnect and the virtual addresses have only IPv6
+	of      map[netip.Addr]*net.Interface // where each virtual address, and the gateway, is asked for
+	gateway string                        // that of the gateway, if there is one
+	sync    ipvs.Channel
 }
 
 // links finds them on this node. An error is why it cannot direct.
@@ -41,14 +41,21 @@ func (s settings) links(self member.Info, peers []member.Node) (l links, err err
 		}
 		l.gateway = l.of[gateway].Name
 	}
+	l.sync = s.syncChannel(all, self, peers)
+	return l, nil
+}
+
+// syncChannel returns that of the interconnect. It uses IPv6 if that and the virtual addresses have nothing else.
+func (s settings) syncChannel(all []net.Interface, self member.Info, peers []member.Node) ipvs.Channel {
 	own, _ := netip.ParseAddrPort(self.Addr) // a name is in no network
 	inner, _ := find(all, "", own.Addr())
-	l.sync = cmp.Or(inner, l.of[s.vips[0]]).Name
+	outer, _ := find(all, s.Interface, s.vips[0]) // a backend needs none
+	ch := ipvs.Channel{Link: cmp.Or(inner, outer, &net.Interface{}).Name, SyncID: s.vips[0].As16()[15],
+		IPv6: own.Addr().Is6() && !slices.ContainsFunc(s.vips, netip.Addr.Is4)}
 	if len(self.Others) > 0 {
-		l.sync = cmp.Or(busiestLink(all, peers), l.sync)
+		ch.Link = cmp.Or(busiestLink(all, peers), ch.Link)
 	}
-	l.syncIPv6 = own.Addr().Is6() && !slices.ContainsFunc(s.vips, netip.Addr.Is4)
-	return l, nil
+	return ch
 }
 
 // busiestLink returns the interface that carries the routes to most of the peers, or "". That is another interconnect

@@ -12,6 +12,7 @@ const (
 	inetRequestSize, inetReplySize = 56, 72 // struct inet_diag_req_v2, struct inet_diag_msg
 
 	attrInetShutdown       = 8      // INET_DIAG_SHUTDOWN
+	attrMark               = 15     // INET_DIAG_MARK
 	attrOnlyV6, attrCgroup = 11, 21 // INET_DIAG_SKV6ONLY, INET_DIAG_CGROUP_ID
 )
 
@@ -19,6 +20,8 @@ const (
 type Inet struct {
 	State     uint8
 	Local     netip.AddrPort // an IPv4-mapped address appears as IPv4
+	Remote    netip.AddrPort // likewise
+	Mark      uint32         // SO_MARK; 0 without CAP_NET_ADMIN
 	OnlyV6    bool           // IPV6_V6ONLY
 	Interface uint32         // the index of the interface that the socket is bound to, or 0
 	Shutdown  uint8          // 1: it receives no more, 2: it sends no more, 3: both
@@ -88,11 +91,14 @@ func parseInet(b []byte, found func(Inet)) {
 	if len(b) < inetReplySize {
 		return
 	}
-	ip := netip.AddrFrom16([16]byte(b[8:])).Unmap()
-	if b[0] == unix.AF_INET {
-		ip = netip.AddrFrom4([4]byte(b[8:]))
+	endpoint := func(address, port []byte) netip.AddrPort {
+		ip := netip.AddrFrom16([16]byte(address)).Unmap()
+		if b[0] == unix.AF_INET {
+			ip = netip.AddrFrom4([4]byte(address))
+		}
+		return netip.AddrPortFrom(ip, binary.BigEndian.Uint16(port))
 	}
-	s := Inet{State: b[1], Local: netip.AddrPortFrom(ip, binary.BigEndian.Uint16(b[4:])), Interface: u32(b, 40),
+	s := Inet{State: b[1], Local: endpoint(b[8:], b[4:]), Remote: endpoint(b[24:], b[6:]), Interface: u32(b, 40),
 		UID: u32(b, 64), Inode: u32(b, 68)}
 	for kind, value := range attributes(b[inetReplySize:]) {
 		switch {
@@ -100,6 +106,8 @@ func parseInet(b []byte, found func(Inet)) {
 			s.Shutdown = value[0]
 		case kind == attrOnlyV6 && len(value) == 1:
 			s.OnlyV6 = value[0] != 0
+		case kind == attrMark && len(value) == 4:
+			s.Mark = binary.NativeEndian.Uint32(value)
 		case kind == attrCgroup && len(value) == 8:
 			s.Cgroup = binary.NativeEndian.Uint64(value)
 		}

@@ -1,7 +1,8 @@
 // Package ipvs implements table.Forwarder with the kernel's IP Virtual Server, configured over generic netlink.
 //
 // The director and all its potential successors have the same services. The director's sync daemon replicates its
-// connections to these backups, which forward nothing (backup_only) until one of them takes over.
+// connections to these backups, which forward nothing (backup_only) until one of them takes over. Backends can
+// send the same messages (announce.go).
 //
 // A TCP server that is removed from the table keeps its connections, with weight 0, as long as its node is alive,
 // because a program may close its listener and continue serving. A later Apply removes the server.

@@ -151,7 +151,7 @@ func forwardIPv6(t *testing.T, bridge netlink.Link) {
 		t.Cleanup(func() { _ = conn.Close() })
 		return conn
 	}
-	alive, role := func(id.Node) bool { return true }, Role{Link: "eth0", SyncID: 60, IPv6: true}
+	alive, role := func(id.Node) bool { return true }, Role{Channel: Channel{Link: "eth0", SyncID: 60, IPv6: true}}
 	second := two.open(alive, role)
 	role.Directs = true
 	first := one.open(alive, role)
@@ -220,7 +220,7 @@ func forwardIPv4(t *testing.T, bridge netlink.Link) {
 	}
 	dead := id.Node(0)
 	alive := func(n id.Node) bool { return n != dead }
-	directs, follows := Role{Directs: true, Link: "eth0", SyncID: 50}, Role{Link: "eth0", SyncID: 50}
+	directs, follows := Role{Directs: true, Channel: Channel{Link: "eth0", SyncID: 50}}, Role{Channel: Channel{Link: "eth0", SyncID: 50}}
 
 	first, second := one.open(alive, directs), two.open(alive, follows)
 	apply(first, one.Server, two.Server, three.Server)

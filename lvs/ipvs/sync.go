@@ -24,8 +24,8 @@ const (
 	errNoSuch = unix.ESRCH
 )
 
-// syncGroup6 is the link-local counterpart of the kernel's default, 224.0.0.81.
-const syncGroup6 = "ff02::e000:51"
+// syncGroup4 is the kernel's default, and syncGroup6 its link-local counterpart.
+const syncGroup4, syncGroup6 = "224.0.0.81", "ff02::e000:51"
 
 const sysctls = "/proc/sys/net/ipv4/vs/"
 
@@ -36,9 +36,8 @@ const defaultIdleTime, idleTime = 15 * 60, 3 * 60 * 60
 type Role struct {
 	Directs    bool // else it is a backup
 	Masquerade bool // else direct routing
-	Link       string
-	SyncID     uint8 // tells the clusters of one Link apart
-	IPv6       bool  // Link has no IPv4 address, so the sync daemon needs an IPv6 group
+	Listens    bool // a director accepts Channel.Announce, as a backup does
+	Channel
 }
 
 // SetRole makes this node the director or a backup. Connections that it knows stay.
@@ -49,35 +48,49 @@ func (k *Kernel) SetRole(r Role) error {
 		return nil
 	}
 	k.role = Role{}
-	if err := k.tune(); err != nil {
+	if err := k.tune(r.Directs); err != nil {
 		return fmt.Errorf("IPVS: %w", err)
-	}
-	state := backup
-	if r.Directs {
-		state = master
 	}
 	if err := errors.Join(stopDaemon(master), stopDaemon(backup)); err != nil {
 		return err
 	}
-	if err := daemon(newDaemon, func(e *netlink.AttributeEncoder) error {
-		e.Uint32(attrState, state)
-		e.String(attrLink, r.Link)
-		e.Uint32(attrSyncID, uint32(r.SyncID))
-		if r.IPv6 {
-			e.Bytes(attrGroup6, netip.MustParseAddr(syncGroup6).AsSlice())
+	if !r.Directs || r.Listens {
+		if err := startDaemon(backup, r.Channel); err != nil {
+			return err
 		}
-		return nil
-	}); err != nil {
-		return fmt.Errorf("IPVS: start the sync daemon on %s: %w", r.Link, err)
+	}
+	if r.Directs {
+		if err := startDaemon(master, r.Channel); err != nil {
+			return err
+		}
 	}
 	k.role = r
 	return nil
 }
 
+func startDaemon(state uint32, ch Channel) error {
+	if err := daemon(newDaemon, func(e *netlink.AttributeEncoder) error {
+		e.Uint32(attrState, state)
+		e.String(attrLink, ch.Link)
+		e.Uint32(attrSyncID, uint32(ch.SyncID))
+		if ch.IPv6 {
+			e.Bytes(attrGroup6, netip.MustParseAddr(syncGroup6).AsSlice())
+		}
+		return nil
+	}); err != nil {
+		return fmt.Errorf("IPVS: start the sync daemon on %s: %w", ch.Link, err)
+	}
+	return nil
+}
+
 // tune changes the kernel's defaults; see Documentation/networking/ipvs-sysctl.rst.
-func (k *Kernel) tune() error {
+func (k *Kernel) tune(directs bool) error {
+	backupOnly := "1"
+	if directs { // it applies whenever a backup daemon runs
+		backupOnly = "0"
+	}
 	for _, s := range [...][2]string{
-		{"backup_only", "1"},
+		{"backup_only", backupOnly},
 		{"expire_nodest_conn", "1"}, // the clients of a dead server are reset, and do not wait
 		// Backups hear of a connection by time. By packet count, they would forget a slow one.
 		{"sync_refresh_period", "60"},
