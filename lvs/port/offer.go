@@ -173,15 +173,15 @@ func (s *Service) describe(mine registered, addrs backendAddresses) []byte {
 			excess = fmt.Errorf("programs listen on more than %d registered ports; only the lowest are served", room)
 		}
 		for _, service := range served {
-			r, bound := terms[service], listening[service.Proto][service.Port].bound
+			r, l := terms[service], listening[service.Proto][service.Port]
 			at := netip.AddrPortFrom(addr, service.Port)
-			check := r.check && (!bound.IsValid() || bound == addr) // a virtual address would lead to any server
+			check := r.check && (!l.bound.IsValid() || l.bound == addr) // a virtual address would lead to any server
 			if ports[service] = true; check {
 				checked = append(checked, at)
 			}
 			offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: uint32(service.Proto),
-				Port: uint32(service.Port), Bound: bound.AsSlice(), Weight: r.weight, Failing: check && failing[at],
-				Service: []byte(r.service), Other: addr != addrs.own})
+				Port: uint32(service.Port), Bound: l.bound.AsSlice(), Weight: r.weight, Failing: check && failing[at],
+				Service: []byte(r.service), Other: addr != addrs.own, Left: l.left})
 		}
 	}
 	s.trouble("listeners", excess)

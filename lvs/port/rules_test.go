@@ -113,3 +113,26 @@ func TestTable(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+// The port of a server that is moving gets clients until another server takes them.
+func TestLastResort(t *testing.T) {
+	server := func(state member.State, l *portpb.Listener) offer {
+		l.Proto, l.Port, l.Weight = 6, 80, 1
+		return offer{Node: member.Node{State: state}, listeners: []*portpb.Listener{l}}
+	}
+	drained, left := server(member.Shutdown, &portpb.Listener{}), server(member.Up, &portpb.Listener{Left: true})
+	failing, up := server(member.Up, &portpb.Listener{Failing: true}), server(member.Up, &portpb.Listener{})
+	for _, c := range []struct {
+		offers []offer
+		want   []int
+	}{
+		{[]offer{drained, left, failing}, []int{1, 1, 0}},
+		{[]offer{drained, left, up}, []int{0, 0, 1}},
+	} {
+		var got []int
+		for _, s := range tableOf(c.offers, nil)[table.Service{Proto: table.TCP, Port: 80}] {
+			got = append(got, s.Weight)
+		}
+		testkit.Equal(t, "weights", got, c.want)
+	}
+}

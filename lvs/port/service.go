@@ -145,7 +145,12 @@ func living(entries []*registry.Entry, members *member.View) (all []offer) {
 }
 
 func tableOf(offers []offer, shares map[id.Node]int) table.Table {
-	t := table.Table{}
+	t, served := table.Table{}, map[table.Service]bool{}
+	for _, o := range offers {
+		for _, l := range o.listeners {
+			served[serviceOf(l)] = served[serviceOf(l)] || !o.lastResort(l) && o.weight(l, shares) > 0
+		}
+	}
 	for _, o := range offers {
 		for _, l := range o.listeners {
 			bound, _ := netip.AddrFromSlice(l.Bound)
@@ -153,6 +158,9 @@ func tableOf(offers []offer, shares map[id.Node]int) table.Table {
 				DualStack: o.other.IsValid()}
 			if l.Other {
 				server.Addr = o.other
+			}
+			if o.lastResort(l) && served[serviceOf(l)] {
+				server.Weight = 0
 			}
 			t[serviceOf(l)] = append(t[serviceOf(l)], server)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/retry"
 	"ssi/internal/sockdiag"
+	"ssi/internal/sockmark"
 	"ssi/lvs/table"
 )
 
@@ -29,6 +30,7 @@ type listeners map[uint16]listener
 type listener struct {
 	bound  netip.Addr // the zero one means all addresses
 	cgroup uint64     // the ID of that in which it was made
+	left   bool       // it is the placeholder of a listener that has just moved to another node
 }
 
 // watch calls found with the listeners that a node of this address has, now and after each change, until ctx ends.
@@ -79,7 +81,8 @@ func scan(p table.Proto, own netip.Addr) (listeners, error) {
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		err := sockdiag.ListInet(family, byte(p), 1<<state, func(s sockdiag.Inet) {
 			l, ok := listenerOf(s, own)
-			if old, had := found[s.Local.Port()]; ok && (!had || better(l.bound, old.bound, own)) {
+			old, had := found[s.Local.Port()]
+			if ok && (!had || old.left || !l.left && better(l.bound, old.bound, own)) {
 				found[s.Local.Port()] = l
 			}
 		})
@@ -103,7 +106,8 @@ func listenerOf(s sockdiag.Inet, own netip.Addr) (l listener, ok bool) {
 	}
 	bound := s.Local.Addr()
 	if bound.IsUnspecified() {
-		return listener{cgroup: s.Cgroup}, bound.Is4() == own.Is4() || bound.Is6() && !s.OnlyV6
+		l = listener{cgroup: s.Cgroup, left: s.Mark == sockmark.Elsewhere}
+		return l, bound.Is4() == own.Is4() || bound.Is6() && !s.OnlyV6
 	}
-	return listener{bound, s.Cgroup}, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
+	return listener{bound: bound, cgroup: s.Cgroup}, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
 }

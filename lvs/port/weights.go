@@ -49,10 +49,14 @@ func sharesOf(offers []offer, loads map[id.Node]int) map[id.Node]int {
 	return shares
 }
 
-// weight is that of a listener in the table. No load makes it 0; a node that is not UP gets no new connections.
+// weight is that of a listener in the table. No load makes it 0.
 func (o offer) weight(l *portpb.Listener, shares map[id.Node]int) int {
-	if l.Failing || o.State != member.Up {
+	if l.Failing || !o.State.Running() {
 		return 0
 	}
 	return int(min(l.Weight, api.MaxPortWeight)) * max(shares[o.Node.Node], 1)
 }
+
+// lastResort reports whether a listener gets new connections only while no other one can. Without any, the director
+// would refuse the clients of a server that is moving to another node.
+func (o offer) lastResort(l *portpb.Listener) bool { return l.Left || o.State != member.Up }

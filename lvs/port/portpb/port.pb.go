@@ -230,6 +230,7 @@ type Listener struct {
 	Failing       bool                   `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
 	Service       []byte                 `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"` // that has registered the port by itself; empty: a rule has
 	Other         bool                   `protobuf:"varint,7,opt,name=other,proto3" json:"other,omitempty"`    // it is reached at other_addr; a dual-stack listener is listed for both addresses
+	Left          bool                   `protobuf:"varint,8,opt,name=left,proto3" json:"left,omitempty"`      // it has moved to another node, and the port ignores SYNs for some seconds
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -309,6 +310,13 @@ func (x *Listener) GetService() []byte {
 func (x *Listener) GetOther() bool {
 	if x != nil {
 		return x.Other
+	}
+	return false
+}
+
+func (x *Listener) GetLeft() bool {
+	if x != nil {
+		return x.Left
 	}
 	return false
 }
@@ -528,7 +536,7 @@ const file_lvs_port_portpb_port_proto_rawDesc = "" +
 	"\tlisteners\x18\x02 \x03(\v2\x11.ssi.lvs.ListenerR\tlisteners\x12\x12\n" +
 	"\x04addr\x18\x03 \x01(\fR\x04addr\x12\x1d\n" +
 	"\n" +
-	"other_addr\x18\x04 \x01(\fR\totherAddr\"\xac\x01\n" +
+	"other_addr\x18\x04 \x01(\fR\totherAddr\"\xc0\x01\n" +
 	"\bListener\x12\x14\n" +
 	"\x05proto\x18\x01 \x01(\rR\x05proto\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
@@ -536,7 +544,8 @@ const file_lvs_port_portpb_port_proto_rawDesc = "" +
 	"\x06weight\x18\x04 \x01(\rR\x06weight\x12\x18\n" +
 	"\afailing\x18\x05 \x01(\bR\afailing\x12\x18\n" +
 	"\aservice\x18\x06 \x01(\fR\aservice\x12\x14\n" +
-	"\x05other\x18\a \x01(\bR\x05other\"\x10\n" +
+	"\x05other\x18\a \x01(\bR\x05other\x12\x12\n" +
+	"\x04left\x18\b \x01(\bR\x04left\"\x10\n" +
 	"\x0eTrafficRequest\":\n" +
 	"\fTrafficReply\x12*\n" +
 	"\atraffic\x18\x01 \x03(\v2\x10.ssi.lvs.TrafficR\atraffic\"\xfe\x01\n" +
