@@ -113,6 +113,44 @@ func TestDirectorFails(t *testing.T) {
 	fail("off", func(n id.Node, _ []id.Node) { testkit.Must(t, c.Crash(c.Context(), n)) })
 }
 
+// TestDrainHandsOverConnections: a drain succeeds only when the packets of a virtual address no longer pass through the
+// node. A lab has no IPVS, so the client's route stands for the director.
+func TestDrainHandsOverConnections(t *testing.T) {
+	t.Parallel()
+	c, o, answer := startVirtual(t, harness.WithProfile("wan"))
+	o.vip = "192.0.2.50"
+	direct := func(n id.Node) {
+		testkit.Must(t, o.Do(func() error {
+			return netlink.RouteReplace(&netlink.Route{Dst: netlink.NewIPNet(net.ParseIP(o.vip)), Gw: net.IP{10, 85, 0, byte(n)}})
+		}))
+	}
+	for _, n := range harness.FirstNodes(3) {
+		c.Must(n, "ip", "address", "add", o.vip+"/32", "dev", "lo")
+	}
+	pid := strings.TrimSpace(c.RunLogin(2, "", answer, "7000", "2").Stdout)
+	direct(2)
+	conns := o.reach("tcp", 7000, "2")
+	drain := func(n id.Node) (host id.Node) {
+		c.ExpectStatus(nil, fmt.Sprint("ssi drain ", n, " 2>&1"), 1, "1 connections of migrated processes to a virtual address", "^$")
+		o.works("before the redirection", conns, "2")
+		host, err := id.ParseNode(strings.TrimSpace(c.Script(1, "where_pid "+pid)))
+		testkit.Must(t, err)
+		c.KillDaemon(host, "rexecd")
+		o.works("after a crash of rexecd", conns, "2")
+		direct(host) // the idle client must be probed
+		c.Script(1, fmt.Sprint("ssi drain ", n))
+		return host
+	}
+	host := drain(2)
+	c.Script(1, "ssi undrain 2")
+	o.works("after the return", conns, "2")
+	if back := drain(host); back != 2 {
+		t.Fatalf("the server is on node %d", back)
+	}
+	testkit.Must(t, c.Crash(c.Context(), host))
+	o.works("without the former owner", conns, "2")
+}
+
 // TestVirtualAddress: addresses that are already in use are reported and not claimed. A free address is served by all
 // nodes, including migrating programs. Only permitted nodes become director. Removing the [cvip] table leaves nothing
 // behind.

@@ -40,6 +40,16 @@ func answerProgram(t *testing.T) string {
 
 func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 	t.Helper()
+	s := newIdleVirtualSite(t, packages...)
+	for _, n := range harness.FirstNodes(3) {
+		s.serve(n, 7000)
+	}
+	return s
+}
+
+// newIdleVirtualSite is like newVirtualSite, but starts no servers.
+func newIdleVirtualSite(t *testing.T, packages ...string) *virtualSite {
+	t.Helper()
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootNFS, Count: 3, Voters: 1, Packages: packages,
 		Files: map[string]string{"srv/answer": answerProgram(t), "srv/keepalived": keepalived}})
 	s := &virtualSite{Machines: m, nodes: map[id.Node]*vmtest.Machine{}, pids: map[id.Node]string{},
@@ -57,9 +67,6 @@ func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 	m.WaitNFSRoot(2)
 	m.WaitNFSRoot(3)
 	m.Must(m.First, "ssi port add 7000-7003 7000/udp")
-	for _, n := range harness.FirstNodes(3) {
-		s.serve(n, 7000)
-	}
 	return s
 }
 

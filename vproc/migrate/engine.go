@@ -128,14 +128,14 @@ func (eng *Engine) DeclaredDead() { eng.steering.DeclaredDead() }
 func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
 
 // Served is steer.Steering.Served, and also reports migrations that may yet bring a process here.
-func (eng *Engine) Served() []string {
+func (eng *Engine) Served(drained bool) []string {
 	eng.c.Lock.Lock()
 	unfinished := len(eng.pending) > 0
 	eng.c.Lock.Unlock()
 	if unfinished {
-		return append(eng.steering.Served(), api.UnfinishedMigration)
+		return append(eng.steering.Served(drained), api.UnfinishedMigration)
 	}
-	return eng.steering.Served()
+	return eng.steering.Served(drained)
 }
 
 // Resumable reports whether no process is arriving and no post-copy is in progress.

@@ -122,22 +122,26 @@ func (d *Daemon) serveAdoption(conn net.Conn) {
 
 // AskAdoption implements adoption.Config.Rexecd.
 func (s *Server) AskAdoption(ctx context.Context, r adoption.Request, reply any) error {
-	return s.askRexecd(ctx, protocol.ConnAdoption, r, reply)
+	return s.askRexecd(ctx, protocol.ConnAdoption, 0, r, reply)
 }
 
 // Served is migrate.Engine.Served.
 func (s *Server) Served(ctx context.Context) (what []string, err error) {
-	err = s.askRexecd(ctx, protocol.ConnServed, nil, &what)
+	var drained id.Node
+	if s.c.Drained != nil && s.c.Drained() != "" {
+		drained = s.c.Node
+	}
+	err = s.askRexecd(ctx, protocol.ConnServed, drained, nil, &what)
 	return what, err
 }
 
 // askRexecd sends a request unless that is nil, and reads the reply. It does nothing if rexecd is of an earlier
 // release.
-func (s *Server) askRexecd(ctx context.Context, connType byte, request, reply any) error {
+func (s *Server) askRexecd(ctx context.Context, connType byte, node id.Node, request, reply any) error {
 	if current, err := s.AcceptsDirect(); err != nil || !current {
 		return err
 	}
-	conn, err := s.daemon.dial(connType, 0)
+	conn, err := s.daemon.dial(connType, node)
 	if err != nil {
 		return fmt.Errorf("rexecd is not accepting connections: %w", err)
 	}

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sockmark"
 )
 
 // deaf makes a socket of TCP for an address that hears nothing.
@@ -22,6 +24,7 @@ func deaf(local netip.AddrPort) *repair {
 // Placeholder is a socket that has the names of a connection, hears nothing and says nothing.
 func Placeholder(local, remote netip.AddrPort) (int, error) {
 	r := deaf(local)
+	r.setSocket(unix.SO_MARK, sockmark.Elsewhere)
 	if r.connect(local, remote, 1, 1); r.err != nil {
 		_ = unix.Close(r.fd)
 		return -1, r.err

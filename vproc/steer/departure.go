@@ -215,7 +215,9 @@ func (d *Departure) endSockets(left bool) {
 			_ = unix.Close(l.fd)
 		case l.Detached:
 			l.Mute(l.fd)
-			s.forget(l.flow)
+			if s.forget(l.flow); l.Listens {
+				s.lingerPort(l.flow)
+			}
 			_ = unix.Close(l.fd)
 		case l.guest != nil:
 			l.Mute(l.fd)

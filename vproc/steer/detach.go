@@ -80,6 +80,11 @@ func (s *Steering) forget(f flow) {
 
 // settle restores a detached socket that comes from a node.
 func (a *Arrival) settle(in *arriving, source id.Node) error {
+	if in.Listens {
+		a.s.mu.Lock()
+		a.s.endLinger(in.flow.Local.Port)
+		a.s.mu.Unlock()
+	}
 	err := a.s.checkPortUnshared(in, source)
 	if err == nil {
 		err = a.restore(in, nil)

@@ -26,6 +26,7 @@
 //	leaving.go, group.go            a socket that leaves; sockets that must migrate together
 //	detach.go                       sockets that need no owner afterwards
 //	mirror.go                       guests' listeners on the host's loopback
+//	virtual.go                      connections and listeners of the virtual addresses, when their node is drained
 //	reboot.go                       routes across a reboot of the owner
 //	owner.go, capture.go            routes and placeholder sockets; raw sockets
 //	offload.go, bypass.go           sending large packets whole; when that is allowed

@@ -158,7 +158,7 @@ func (s *Steering) report(g *guest) bool {
 	s.reportLocal(g, here)
 	var claims []flow
 	for f := range g.claimed { // the port of a listener is wanted again at once
-		if !here[f] && f.connection() && g.marks[f] == nil {
+		if !here[f] && f.connection() && g.marks[f] == nil && g.local[f] == nil {
 			claims = append(claims, f)
 		}
 	}
@@ -219,7 +219,7 @@ func (g *guest) released(now time.Time) (flows []flow) {
 // reset ends connections that their owner has lost. A SYN has each tell the number that a reset needs: RFC 5961, 4.
 func (g *guest) reset(flows []flow) {
 	for _, f := range flows {
-		if f.connection() && g.marks[f] == nil {
+		if f.connection() && g.marks[f] == nil && g.local[f] == nil {
 			g.lost[f] = true
 			g.send(signal(f, flagSyn|flagAck, 0))
 		}
@@ -231,6 +231,7 @@ func (s *Steering) takeFromSocket(g *guest, p packet) {
 	defer s.mu.Unlock()
 	switch f := p.sender(); {
 	case p.protocol == unix.IPPROTO_TCP && g.local[f] != nil:
+		s.sendKeepalive(g.local[f], p)
 		s.transmit(p)
 	case g.lost[f] && p.flags()&flagAck != 0:
 		g.send(signal(f, flagReset, binary.BigEndian.Uint32(p.inner[8:])))
@@ -292,6 +293,8 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 			g.deliverRemote(p)
 		} else if kind == frameUnknown {
 			g.reset(decodeFlows(data))
+		} else if kind == frameHandOver {
+			s.takeOver(g, decodeFlows(data))
 		} else if kind == frameEnd {
 			if g.answered = time.Now(); g.crashed {
 				g.crashed, g.used = false, time.Time{} // the next report removes the guest

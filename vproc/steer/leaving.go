@@ -139,8 +139,10 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 		return err
 	}
 	if g := l.guest; g != nil && l.flow.connection() && g.local[l.flow] != nil {
-		if g.local[l.flow].moving {
+		if r := g.local[l.flow]; r.moving {
 			return errors.New("the socket is being migrated")
+		} else if r.awaitsDirector(l.flow) && time.Since(r.redirect.began) < redirectTime {
+			return fmt.Errorf("the director is still redirecting %s; %w", l.flow, socket.ErrBusy)
 		}
 		l.guest, g.local[l.flow].moving = nil, true // this node is its owner
 		return nil

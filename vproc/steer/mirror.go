@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
+	"ssi/internal/sockmark"
 	"ssi/internal/sys"
 	"ssi/vproc/socket"
 )
@@ -20,12 +20,8 @@ import (
 //
 // The methods of this file require Steering.mu.
 
-const (
-	// mirrorMark plus the guests' owner is the SO_MARK by which the next daemon recognizes these placeholders.
-	mirrorMark = 0x7373 << 16
-	// unlistedTime is how long a new connection may be missing from the reports.
-	unlistedTime = 2 * reportTime
-)
+// unlistedTime is how long a new connection may be missing from the reports.
+const unlistedTime = 2 * reportTime
 
 // mirrorsOf returns the loopback addresses at which a listener takes connections.
 func mirrorsOf(f flow, v6only bool) (addresses []netip.Addr) {
@@ -82,9 +78,9 @@ func (s *Steering) addLocal(g *guest, f flow, uid uint32) *route {
 
 // markHolder records route.guest in a placeholder.
 func (r *route) markHolder() {
-	mark := 0
+	mark := sockmark.Elsewhere
 	if r.guest != nil {
-		mark = mirrorMark | int(r.guest.owner)
+		mark = int(sockmark.Guest(r.guest.owner))
 	}
 	_ = sys.Control(r.holder, func(fd int) error { // it may have none
 		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, mark)
@@ -93,10 +89,8 @@ func (r *route) markHolder() {
 
 // markedGuest is the reverse of markHolder.
 func (s *Steering) markedGuest(holder int) *guest {
-	if mark, _ := unix.GetsockoptInt(holder, unix.SOL_SOCKET, unix.SO_MARK); mark&^0xffff == mirrorMark {
-		return s.guests[id.Node(mark)]
-	}
-	return nil
+	mark, _ := unix.GetsockoptInt(holder, unix.SOL_SOCKET, unix.SO_MARK)
+	return s.guests[sockmark.OwnerOf(uint32(mark))]
 }
 
 // deliverLocal gives a guest a packet from this node's loopback. A connection whose addresses are taken by a client on
@@ -114,7 +108,10 @@ func (s *Steering) deliverLocal(r *route, p packet) {
 	if r := g.local[f]; r.moving {
 		r.queue.add(&s.queued, r.uid, p)
 	} else {
-		r.since = time.Now()
+		if r.awaitsDirector(f) {
+			g.hurry() // to free the old owner
+		}
+		r.since, r.redirect.direct = time.Now(), true
 		g.deliver(p)
 	}
 }
@@ -132,8 +129,8 @@ func (g *guest) deliverRemote(p packet) {
 	g.deliver(p)
 }
 
-// reportLocal removes the local connections from the sockets of a report, and drops the routes of those that have
-// closed and of the mirrors whose listeners have.
+// reportLocal removes the local connections from the sockets of a report, unless they wait for the director. It drops
+// the routes of those that have closed and of the mirrors whose listeners have.
 func (s *Steering) reportLocal(g *guest, here map[flow]bool) {
 	now := time.Now()
 	for f, since := range g.recent {
@@ -146,8 +143,11 @@ func (s *Steering) reportLocal(g *guest, here map[flow]bool) {
 	}
 	for f, r := range g.local {
 		if f.connection() && here[f] {
-			r.since = now
-			delete(here, f)
+			if r.since = now; r.awaitsDirector(f) && !r.moving {
+				g.probe(f, r)
+			} else {
+				delete(here, f)
+			}
 		}
 	}
 	s.drop(func(f flow, r *route) bool {
@@ -161,7 +161,7 @@ func (s *Steering) reportLocal(g *guest, here map[flow]bool) {
 // handOverLocal makes a local connection that has left an ordinary guest of this node.
 func (s *Steering) handOverLocal(f flow, r *route) {
 	delete(r.guest.local, f)
-	r.guest, r.moving, r.node, r.since = nil, false, 0, time.Now()
+	r.guest, r.moving, r.node, r.since, r.redirect = nil, false, 0, time.Now(), redirect{}
 	if r.markHolder(); r.holder == nil {
 		s.warnLost(s.place(f, r)) // the mirror may end first, and recoverLocal must not take it back
 	}

@@ -2,15 +2,18 @@ package steer
 
 import (
 	"fmt"
-	"net"
-	"net/netip"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
 )
 
 // Served describes the files, relays and sockets that would fail for migrated processes if this node were rebooted.
-func (s *Steering) Served() (what []string) {
+// If the node is drained, it hands over its connections to virtual addresses, and reports those that are left.
+func (s *Steering) Served(drained bool) (what []string) {
+	var directed, unsaved int
+	if drained {
+		directed = s.handOver()
+	}
 	links := s.c.Links != nil && s.c.Links.InUse()
 	virtual, saves := virtualAddresses(), s.savesRoutes()
 	s.mu.Lock()
@@ -20,37 +23,20 @@ func (s *Steering) Served() (what []string) {
 	} else if links || len(s.relays) > 0 {
 		what = append(what, "pipes or Unix sockets that are relayed for migrated processes")
 	}
-	var directed, unsaved int
 	for f, r := range s.routes {
-		switch {
-		case r.guest != nil || f.peerOnOwner():
-		case f.connection() && virtual[f.Local.addr().Unmap()]: // the director forgets it when this node leaves
-			directed++
-		case !saves:
+		if !saves && r.guest == nil && !f.peerOnOwner() && !f.directed(virtual) {
 			unsaved++
 		}
 	}
 	if directed > 0 {
 		what = append(what, fmt.Sprintf("%d connections of migrated processes to a virtual address", directed))
+	} else if drained && len(s.lingering) > 0 {
+		what = append(what, "the port of a listener that has just moved")
 	}
 	if unsaved > 0 {
 		what = append(what, fmt.Sprintf("%d sockets of migrated processes, and no disk for its state", unsaved))
 	}
 	return what
-}
-
-// virtualAddresses returns the addresses of the loopback interface that other machines can use.
-func virtualAddresses() map[netip.Addr]bool {
-	virtual := map[netip.Addr]bool{}
-	if lo, err := net.InterfaceByName("lo"); err == nil {
-		addrs, _ := lo.Addrs() // then it has none
-		for _, a := range addrs {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && !p.Addr().IsLoopback() {
-				virtual[p.Addr()] = true
-			}
-		}
-	}
-	return virtual
 }
 
 // savesRoutes reports whether Config.SavedFile would survive a reboot.

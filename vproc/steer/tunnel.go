@@ -16,16 +16,17 @@ import (
 
 // The frames of a tunnel, which are those of package resume.
 const (
-	framePacket  = iota + 1 // to a guest
-	frameSent               // to the owner: packet.cut (2 bytes) and a packet of a guest
-	frameReturn             // to the owner: a packet for a socket that has left
-	frameClaim              // to the owner: these flows live here
-	frameRelease            // to the owner: these are on their way to another node
-	frameUnknown            // to a guest: the owner has lost these
-	frameBegin              // to the owner: claims follow of all that live here
-	frameEnd                // to the owner: that were all
-	frameLost               // to the owner: all guests claimed so far were lost in a crash
-	framePartial            // to the owner: framePacket may have a partial checksum; older owners ignore this
+	framePacket   = iota + 1 // to a guest
+	frameSent                // to the owner: packet.cut (2 bytes) and a packet of a guest
+	frameReturn              // to the owner: a packet for a socket that has left
+	frameClaim               // to the owner: these flows live here
+	frameRelease             // to the owner: these are on their way to another node
+	frameUnknown             // to a guest: the owner has lost these
+	frameBegin               // to the owner: claims follow of all that live here
+	frameEnd                 // to the owner: that were all
+	frameLost                // to the owner: all guests claimed so far were lost in a crash
+	framePartial             // to the owner: framePacket may have a partial checksum; older owners ignore this
+	frameHandOver            // to a guest: become the owner of these; older hosts ignore this
 )
 
 const (

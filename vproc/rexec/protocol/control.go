@@ -22,7 +22,7 @@ const (
 	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
 	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
 	ConnAdoption    = 'A' // unused; an adoption.Request and its reply, as JSON
-	ConnServed      = 'V' // unused; the reply is migrate.Engine.Served as JSON
+	ConnServed      = 'V' // this node if it is drained, else 0; the reply is migrate.Engine.Served as JSON
 	ConnCheckpoint  = 'J' // unused; an order to save or restart a job
 	ConnDirect      = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
 
