@@ -154,6 +154,9 @@ func (n *role) run(ctx context.Context) error {
 	if n.cfg.Root == config.RootCFS {
 		resolvConf = cfs.ResolvConf
 	}
+	if err := vproc.GuardForwardedSockets(n.cfg.StateDir, n.machine.Load); err != nil {
+		n.log.Warn("connections of migrated processes may be reset during the boot", "op", "steer", "err", err)
+	}
 	if n.machine, err = host.Open(n.cfg, resolvConf, n.log, n.inUse); err != nil {
 		return err
 	}

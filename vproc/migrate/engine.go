@@ -76,7 +76,7 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 	e.pages = newPageService(e)
 	var saved string
 	if c.StateDir != "" {
-		saved = filepath.Join(c.StateDir, "forwarded-sockets")
+		saved = filepath.Join(c.StateDir, steer.SavedName)
 	}
 	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: e.openTunnel, Links: c.Links,
 		SavedFile: saved, EndMark: keeper.EndMark,

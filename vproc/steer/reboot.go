@@ -28,6 +28,9 @@ import (
 //
 // The methods of this file require Steering.mu.
 
+// SavedName is the name of Config.SavedFile in the node's state directory.
+const SavedName = "forwarded-sockets"
+
 const (
 	// ownerTime is how long connections wait for an owner that has left the cluster. It is less than the 15 minutes
 	// after which TCP gives up by default (tcp_retries2 in tcp(7)).
@@ -75,27 +78,46 @@ func (s *Steering) saveRoutes() error {
 	return errors.Join(errs, err)
 }
 
-// loadRoutes reads the routes that were saved before a reboot, and forgets them when their guests have given up.
-func (s *Steering) loadRoutes() error {
-	info, err := os.Stat(s.c.SavedFile)
+// readRoutes returns the saved routes, and for how much longer their guests wait. It returns nil if there is no file.
+func readRoutes(file string) (routes map[flow]*SavedRoute, left time.Duration, err error) {
+	info, err := os.Stat(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return nil, 0, nil
 	} else if err != nil {
-		return err
+		return nil, 0, err
 	}
 	var list SavedRoutes
-	data, err := whole.Read(s.c.SavedFile, maxSavedSize)
+	data, err := whole.Read(file, maxSavedSize)
 	if err == nil {
 		err = proto.Unmarshal(data, &list)
 	}
-	s.saved = map[flow]*SavedRoute{}
-	left := min(ownerTime-time.Since(info.ModTime()), ownerTime)
+	routes, left = map[flow]*SavedRoute{}, min(ownerTime-time.Since(info.ModTime()), ownerTime)
 	for _, saved := range list.Routes {
-		if f := (flow{}); left > 0 && wire.Decode(saved.Flow, &f) && s.routes[f] == nil &&
-			(f.connection() || saved.Placeholder != nil) {
-			s.saved[f] = saved
+		if f := (flow{}); left > 0 && wire.Decode(saved.Flow, &f) && (f.connection() || saved.Placeholder != nil) {
+			routes[f] = saved
 		}
 	}
+	return routes, left, err
+}
+
+// DropSavedResets adds the rule for the routes in a Config.SavedFile, because the Steering may start after the network
+// is up. It must be called before that, or the Steering could already have removed the rule for good. It calls
+// prepare first if the rule is needed.
+func DropSavedResets(file string, prepare func()) error {
+	const margin = 10 * time.Second // for the Steering to find the routes unexpired too
+	routes, left, err := readRoutes(file)
+	if len(routes) == 0 || left < margin {
+		return err
+	}
+	prepare()
+	return dropResets(routes)
+}
+
+// loadRoutes reads the routes that were saved before a reboot, and forgets them when their guests have given up.
+func (s *Steering) loadRoutes() error {
+	saved, left, err := readRoutes(s.c.SavedFile)
+	maps.DeleteFunc(saved, func(f flow, _ *SavedRoute) bool { return s.routes[f] != nil })
+	s.saved = saved
 	if len(s.saved) == 0 {
 		return errors.Join(err, s.endSaved())
 	}

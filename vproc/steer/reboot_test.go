@@ -68,10 +68,11 @@ func TestOwnerReboots(t *testing.T) {
 	write(t, fds[2], "away")
 	awaitReset(t, fds[3]) // its peer was on the owner
 	testkit.Must(t, shell("nft delete table inet ssi-reboot"))
+	testkit.Must(t, DropSavedResets(n.owner.c.SavedFile, func() {}))
+	write(t, laterClient, "booting")
 	n.owner.mu.Lock()
 	testkit.Must(t, n.owner.loadRoutes())
 	n.owner.mu.Unlock()
-	write(t, laterClient, "booting")
 	n.openTunnel()
 
 	expectRead(t, fds[2], "down")
