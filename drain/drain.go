@@ -92,6 +92,7 @@ type pass struct {
 	forced     bool             // the jobs that stay are given up
 
 	separate  bool             // see api.SurveyParams
+	draining  bool             // the pass is a drain, and no dry run
 	sharedTmp map[id.Node]bool // api.Survey.SharedTmp of the nodes that have been surveyed
 }
 
@@ -128,6 +129,7 @@ func (d *Drainer) newPass(node id.Node) *pass {
 
 // run migrates jobs until none is left that can move.
 func (p *pass) run(ctx context.Context) (*Result, error) {
+	p.draining = !p.DryRun
 	for range maxPasses {
 		survey, err := p.survey(ctx, p.node)
 		if err != nil {
@@ -152,7 +154,8 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 }
 
 func (p *pass) survey(ctx context.Context, node id.Node) (s api.Survey, err error) {
-	params := api.SurveyParams{Node: node, Caller: p.Caller, Separate: p.separate}
+	params := api.SurveyParams{Node: node, Caller: p.Caller, Separate: p.separate,
+		Drained: p.draining && node == p.node}
 	if err = p.Call(ctx, api.MethodSurvey, params, &s); err == nil {
 		p.sharedTmp[node] = s.SharedTmp
 	}

@@ -48,6 +48,7 @@ type Director struct {
 	wake, claimChanged chan struct{} // of capacity 1; for Run and announce
 
 	serving atomic.Pointer[bool] // nil: not known yet, and what an earlier daemon left goes on
+	directs atomic.Bool          // see Directs
 
 	held   claim        // what this daemon wrote last, while it directs
 	unused []netip.Addr // those of the last claim that was seen to stand
@@ -282,6 +283,9 @@ func (d *Director) tell(err error) {
 		d.Log.Warn("virtual address error", "op", "cvip", "err", err)
 	}
 }
+
+// Directs reports whether this node is the director, or is still handing that role over.
+func (d *Director) Directs() bool { return d.directs.Load() }
 
 // Status is what others see of it.
 func (d *Director) Status() api.PartInfo {

@@ -53,6 +53,8 @@ func (d *Director) carryOut(ctx context.Context, o orders) error {
 	if !d.tidy && claimOf(d.Cluster.Registry().Stale()).revision == 0 && !o.directs {
 		return nil // there never was a director
 	}
+	d.directs.Store(d.done.directs || o.directs)
+	defer d.directs.Store(o.directs)
 	var resigned error
 	if d.done.directs && !o.directs {
 		d.silence(nil)

@@ -25,6 +25,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/ipc/devshm"
 	"ssi/ipc/shared"
+	"ssi/lvs"
 	"ssi/monitor"
 	"ssi/netboot/machine"
 	"ssi/node/host"
@@ -118,9 +119,11 @@ func (n *role) assemble() (a *assembly, err error) {
 	shared.Register(local, c.Registry())
 	devshm.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
+	var director *lvs.Director // is set before any part runs
 	space, err = vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,
-		Desk: io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
+		Directs: func() bool { return director.Directs() },
+		Desk:    io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +159,7 @@ func (n *role) assemble() (a *assembly, err error) {
 			return nil
 		}})
 
-	director := a.addLVS(c, local, space.Loads, services)
+	director = a.addLVS(c, local, space.Loads, services)
 
 	machines = machine.NewTable(c.Registry(), machine.Of(c))
 	(&machine.Control{Table: machines}).Register(local)

@@ -52,6 +52,7 @@ type Config struct {
 	Desk    func() int               // see gate.Config
 
 	KeepsContext func() bool // see rexec.Config
+	Directs      func() bool // see lvs.Director.Directs
 
 	LockSources  []locktab.Source // see locktab.Config
 	SharedMounts func() []string
@@ -77,6 +78,7 @@ type Space struct {
 	level          *leveller.Leveller
 	locations      *place.Table
 	dispatcher     func() int
+	directs        func() bool
 	signalRequests *rate.Queue[signalRequest] // migrations requested by SIGMIGRATE
 
 	programs *loadlist.Watcher // the programs registered for load levelling
@@ -87,7 +89,7 @@ type Space struct {
 // the Space.
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
-	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk,
+	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk, directs: c.Directs,
 		signalRequests: rate.NewQueue[signalRequest](maxSignalRequests)}
 	defer func() {
 		if err != nil {

@@ -19,6 +19,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/jobs"
 	"ssi/vproc/procfs"
@@ -28,6 +29,9 @@ import (
 // migrateFromTimeout limits a migration that another node has requested. The migration fails earlier if it makes no
 // progress.
 const migrateFromTimeout = 24 * time.Hour
+
+// drainedTimeout is how long a node may take to learn that it is drained, and to resign as director.
+const drainedTimeout = 15 * time.Second
 
 // registerDrain registers the methods for package drain, which the local socket forwards to the node concerned.
 func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
@@ -81,8 +85,27 @@ func forwardToIOD[P any](t *ics.Transport, local *api.Server, method string, nod
 	}))
 }
 
+// awaitDrained waits until this node knows that it is drained, and has its virtual addresses as a mere backend. A
+// director drops them while it resigns, and their connections could then neither be recognized nor migrate.
+func (s *Space) awaitDrained(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, drainedTimeout)
+	defer cancel()
+	for range retry.Until(ctx, time.Millisecond, 50*time.Millisecond) {
+		if !s.cluster.TakesWork() && !s.directs() {
+			return nil
+		}
+	}
+	return errno.New(errno.Timeout, "", s.cluster.Self(),
+		"it still takes work or directs a virtual address; try again")
+}
+
 // survey lists what would end with this node.
 func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Survey, err error) {
+	if p.Drained {
+		if err := s.awaitDrained(ctx); err != nil {
+			return survey, err
+		}
+	}
 	// This comes first, so that an arriving process is seen as a migration or as a job.
 	if survey.Objects, err = s.rexec.Served(ctx); err != nil {
 		return survey, err

@@ -14,6 +14,7 @@ type SurveyParams struct {
 	Caller id.PID  `json:"caller,omitempty"` // is omitted, with its ancestors and the readers of its output
 
 	Separate bool `json:"separate,omitempty"` // do not join jobs that may use each other at 127.0.0.1
+	Drained  bool `json:"drained,omitempty"`  // the node has been drained; wait until it knows that
 }
 
 // MaxJobSize is the maximum number of processes in one migration.
