@@ -3,13 +3,18 @@ package migrate_test
 import (
 	"context"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"ssi/internal/config"
+	"ssi/internal/retry"
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
@@ -42,6 +47,50 @@ cp "$4" srv/initrd1; cp "$5" srv/initrd2; cp "$6" srv/initrd3`, root, k.Image, k
 	return nil
 }
 
+// roundVIP is the virtual address of the round.
+const roundVIP = "10.55.0.50"
+
+// askVirtual sends requests to the Go server at the virtual address until stop is called. One client keeps its
+// connection, and the other makes a new one for each request.
+func askVirtual(t *testing.T, outside *vm.Netns) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var g sync.WaitGroup
+	for _, keeps := range []bool{true, false} {
+		dials := 0
+		client := http.Client{Timeout: roundTime, Transport: &http.Transport{DisableKeepAlives: !keeps,
+			DialContext: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
+				dials++
+				err = outside.Do(func() error {
+					conn, err = (&net.Dialer{}).DialContext(ctx, network, address)
+					return err
+				})
+				return conn, err
+			}}}
+		g.Go(func() {
+			defer client.CloseIdleConnections()
+			requests, longest := 0, time.Duration(0)
+			for ; retry.Pause(ctx, time.Second/2) == nil; requests++ {
+				began := time.Now()
+				reply, err := client.Get("http://" + roundVIP + ":8080/")
+				if err == nil {
+					_, err = io.Copy(io.Discard, reply.Body)
+					_ = reply.Body.Close()
+				}
+				if err != nil || keeps && dials > 1 { // the client would repeat a request after a reset
+					t.Errorf("request %d, at %s, on connection %d: %v", requests, began.Format(time.TimeOnly), dials, err)
+					return
+				}
+				longest = max(longest, time.Since(began))
+			}
+			t.Logf("%d requests on %d connections; the longest took %v", requests, dials, longest)
+		})
+	}
+	return func() {
+		cancel()
+		g.Wait()
+	}
+}
+
 // rollMachines reboots all machines from the console of the first, and checks their kernels.
 func rollMachines(m *harness.Machines, kernel string) {
 	m.T.Helper()
@@ -64,7 +113,7 @@ func rollMachines(m *harness.Machines, kernel string) {
 }
 
 // TestMachinesRollingReboot: jobs keep their PIDs and results while three machines change to a newer kernel by kexec,
-// and then back through their firmware.
+// and then back through their firmware. No client of the virtual address sees an error.
 func TestMachinesRollingReboot(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -89,6 +138,11 @@ func TestMachinesRollingReboot(t *testing.T) {
 	m.WaitOutput(m.First, harness.SlowPoll+"echo $(ssi onnode 2 ssi localview pgrep -c -r T -u 65534) /srv/w/*.ready",
 		"1 /srv/w/clocks.ready /srv/w/pool.ready")
 	m.Must(m.First, "ssi onnode 2 ssi localview sh /srv/processes >/srv/before")
+	m.Must(m.First, `printf '[cvip]\naddress = ["`+roundVIP+`"]\n' >>/etc/ssi/ssi.toml; ssi reload; ssi port add 8080`)
+	m.WaitOutput(m.First, "ssi cluster -v", "by direct routing")
+	m.WaitOutput(m.First, harness.SlowPoll+"echo routes $(for n in 1 2 3; do ssi onnode $n cat /proc/net/ip_vs; done | grep -c Route)",
+		"routes 3")
+	defer askVirtual(t, m.Netns("ic", "eth0", "10.55.0.200/24"))()
 
 	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
 	for _, kernel := range []string{newer.Version, older.Version} {
