@@ -18,7 +18,6 @@ import (
 // The sync protocol, version 1; see net/netfilter/ipvs/ip_vs_sync.c and linux/ip_vs.h.
 const (
 	syncPort, syncVersion = 8848, 1
-	syncHeaderSize        = 8
 	typeIPv6              = 1      // STYPE_F_INET6
 	flagsDirect           = 0x0083 // IP_VS_CONN_F_DROUTE and IP_VS_CONN_F_NOOUTPUT
 	stateEstablished      = 1      // IP_VS_TCP_S_ESTABLISHED
@@ -87,7 +86,7 @@ func (ch Channel) open() (fd int, group unix.Sockaddr, err error) {
 
 // syncMessage encodes a struct ip_vs_sync_mesg with a struct ip_vs_sync_v4 or ip_vs_sync_v6 for each connection.
 func syncMessage(syncID uint8, all []Connection) []byte {
-	b := make([]byte, syncHeaderSize)
+	b := []byte{0, syncID, 0, 0, uint8(len(all)), syncVersion, 0, 0}
 	for _, c := range all {
 		record := struct {
 			Type, Protocol                             uint8
@@ -104,7 +103,6 @@ func syncMessage(syncID uint8, all []Connection) []byte {
 		b, _ = binary.Append(b, binary.BigEndian, record) // it has a fixed size
 		b = append(b, addresses...)
 	}
-	b[1], b[4], b[5] = syncID, uint8(len(all)), syncVersion
 	binary.BigEndian.PutUint16(b[2:], uint16(len(b)))
 	return b
 }

@@ -79,7 +79,10 @@ func TestMachinesDrainLVS(t *testing.T) {
 		for _, step := range []func(){
 			func() { t.Log(s.Must(s.First, fmt.Sprint("ssi drain ", n))) },
 			func() { s.nodes[n].Cut(); s.WaitOutput(s.First, fmt.Sprint("ssi clusternode_getstate ", n), "DOWN") },
-			func() { s.nodes[n].Start(); s.WaitOutput(s.First, fmt.Sprint("ssi clusternode_getstate ", n), "SHUTDOWN") },
+			func() {
+				s.nodes[n].Start()
+				s.WaitOutput(s.First, fmt.Sprint("ssi clusternode_getstate ", n), "SHUTDOWN")
+			},
 			func() { t.Log(s.Must(s.First, fmt.Sprint("ssi undrain ", n))) },
 		} {
 			step()
