@@ -90,7 +90,7 @@ func (d *Director) announceOnce(ctx context.Context, members *member.View, all b
 	var found []ipvs.Connection
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		if err := sockdiag.ListInet(family, unix.IPPROTO_TCP, states, func(socket sockdiag.Inet) {
-			if !slices.Contains(s.vips, socket.Local.Addr()) || !needsAnnouncement(socket, all) {
+			if !slices.Contains(s.vips, socket.Local.Addr()) || !needsAnnouncement(socket, self.State, all) {
 				return
 			}
 			if server := serverAddress(servers, self, socket.Local); server.IsValid() {
@@ -110,9 +110,11 @@ func (d *Director) announceOnce(ctx context.Context, members *member.View, all b
 	return s.syncChannel(links, self.Info, members.Nodes).Announce(ctx, found)
 }
 
-// needsAnnouncement reports whether the director should send the packets of a socket on a virtual address here.
-func needsAnnouncement(s sockdiag.Inet, all bool) bool {
-	return s.Remote.Addr() != s.Local.Addr() && s.Mark != sockmark.Elsewhere && (all || sockmark.OwnerOf(s.Mark) != 0)
+// needsAnnouncement reports whether the director should send the packets of a socket on a virtual address here. A
+// node that is not UP may have handed over the connections that it forwards.
+func needsAnnouncement(s sockdiag.Inet, state member.State, all bool) bool {
+	handedOver := s.Mark == sockmark.Elsewhere && state != member.Up
+	return s.Remote.Addr() != s.Local.Addr() && !handedOver && (all || sockmark.OwnerOf(s.Mark) != 0)
 }
 
 // serverAddress returns the address at which the director reaches this node for a port of a virtual address, if any.
