@@ -33,7 +33,7 @@ type orders struct {
 	accepts  []netip.Addr // it takes packets for these
 	standsBy bool         // it could direct, or does
 	directs  bool
-	listens  bool // backends may hand over connections; anybody who can send to the interconnect could pretend that
+	listens  bool // a node is drained, so the director must accept announcements
 }
 
 // duty is what a node does in its kernel and on the wire.
