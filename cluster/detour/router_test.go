@@ -48,8 +48,12 @@ func (ns networks) configure(t *testing.T, n id.Node) {
 	t.Helper()
 	shell(t, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; echo 0 >/proc/sys/net/ipv6/conf/all/accept_dad")
 	for i, format := range ns {
+		address := fmt.Sprintf(format, n)
+		if strings.Contains(address, ":") {
+			address += " nodad" // otherwise it is tentative until a work queue has run, even without accept_dad
+		}
 		shell(t, "echo 0 >/proc/sys/net/ipv6/conf/net%d/accept_dad; ip link set net%[1]d up; ip addr add %s dev net%[1]d",
-			i, fmt.Sprintf(format, n))
+			i, address)
 	}
 }
 
