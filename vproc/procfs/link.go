@@ -18,6 +18,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/wire"
+	channel "ssi/vproc/internal/poll"
 )
 
 // maxFrame is how long a message between the roles mount and node may be: an
@@ -60,6 +61,11 @@ type Link struct {
 	ready   chan struct{}
 	last    uint64
 	waiting map[uint64]chan *Tell
+	dialed  time.Time     // when the current attempt to connect began; zero between attempts
+	failed  chan struct{} // is closed and replaced when an attempt fails
+
+	hurry    chan struct{} // ends the pause between attempts; of capacity 1
+	informed chan struct{} // is closed after the first news
 
 	write sync.Mutex // one message at a time; not held together with mu
 }
@@ -68,6 +74,8 @@ const (
 	// redial is the pause after the first try to reach the role node; it doubles up to maxRedial.
 	redial    = 50 * time.Millisecond
 	maxRedial = 400 * time.Millisecond
+	// firstNewsTime is how long a listing waits for an attempt to connect.
+	firstNewsTime = 500 * time.Millisecond
 	// writeTime is how long the role node may leave questions unread.
 	writeTime = 5 * time.Second
 )
@@ -78,17 +86,55 @@ var errLost = errors.New("the node daemon of this machine is being restarted")
 // NewLink makes a link; dial connects to the role node, news is told of the
 // cluster, from one goroutine, and must not block. Run does the work.
 func NewLink(log *slog.Logger, dial func(ctx context.Context) (net.Conn, error), news func(*Cluster)) *Link {
-	return &Link{dial: dial, news: news, log: log, ready: make(chan struct{}), waiting: map[uint64]chan *Tell{}}
+	return &Link{dial: dial, news: news, log: log, ready: make(chan struct{}), waiting: map[uint64]chan *Tell{},
+		failed: make(chan struct{}), hurry: make(chan struct{}, 1), informed: make(chan struct{})}
+}
+
+// uninformed reports whether the link has never had news of the cluster.
+func (l *Link) uninformed() bool { return !channel.Closed(l.informed) }
+
+// awaitFirstNews connects at once, because the machine may have joined a cluster since the last attempt. It returns
+// after the first news, or when the attempt has failed or is slow.
+func (l *Link) awaitFirstNews() {
+	l.mu.Lock()
+	failed, began := l.failed, l.dialed
+	l.mu.Unlock()
+	if began.IsZero() {
+		began = time.Now()
+		channel.Wake(l.hurry)
+	}
+	select {
+	case <-l.informed:
+	case <-failed:
+	case <-time.After(time.Until(began.Add(firstNewsTime))):
+	}
+}
+
+// attempt connects and serves the connection until it ends. connected reports whether there was one.
+func (l *Link) attempt(ctx context.Context) (connected bool, err error) {
+	l.mu.Lock()
+	l.dialed = time.Now()
+	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		close(l.failed)
+		l.dialed, l.failed = time.Time{}, make(chan struct{})
+	}()
+	conn, err := l.dial(ctx)
+	if err != nil {
+		return false, err
+	}
+	return true, l.serve(ctx, conn)
 }
 
 // Run keeps the link until ctx ends.
 func (l *Link) Run(ctx context.Context) {
 	told, pause := false, redial
 	for ctx.Err() == nil {
-		conn, err := l.dial(ctx)
-		if err == nil {
+		connected, err := l.attempt(ctx)
+		if connected {
 			told, pause = false, redial
-			err = l.serve(ctx, conn)
 		}
 		if ctx.Err() != nil {
 			return
@@ -97,7 +143,11 @@ func (l *Link) Run(ctx context.Context) {
 			l.log.Info("/proc shows no remote processes until the node daemon is running", "op", "procfs", "err", err)
 			told = true
 		}
-		_ = retry.Pause(ctx, pause)
+		select {
+		case <-ctx.Done():
+		case <-l.hurry:
+		case <-time.After(pause):
+		}
 		pause = retry.Next(pause, maxRedial)
 	}
 }
@@ -127,7 +177,9 @@ func (l *Link) serve(ctx context.Context, conn net.Conn) error {
 			return err
 		}
 		if m.GetCluster() != nil {
-			l.news(m.GetCluster())
+			if l.news(m.GetCluster()); l.uninformed() {
+				close(l.informed)
+			}
 		}
 		if m.GetId() == 0 {
 			continue

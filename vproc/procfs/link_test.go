@@ -10,7 +10,9 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -388,4 +390,28 @@ func TestAnswersAge(t *testing.T) {
 		t.Error("some are left")
 	}
 	add(two, begun)
+}
+
+// A listing does not wait for the pause between two attempts, and so sees a cluster that has just been joined.
+func TestAwaitFirstNews(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var joined atomic.Bool
+		l := NewLink(slog.New(slog.DiscardHandler), func(context.Context) (net.Conn, error) {
+			if !joined.Load() {
+				return nil, net.ErrClosed
+			}
+			near, far := net.Pipe()
+			go writeFrame(far, &Tell{Cluster: &Cluster{}})
+			return near, nil
+		}, func(*Cluster) {})
+		go l.Run(t.Context())
+		for _, joins := range []bool{false, true} {
+			synctest.Wait()
+			joined.Store(joins)
+			began := time.Now()
+			if l.awaitFirstNews(); l.uninformed() == joins || time.Since(began) != 0 {
+				t.Errorf("joined: %v; uninformed: %v after %v", joins, l.uninformed(), time.Since(began))
+			}
+		}
+	})
 }

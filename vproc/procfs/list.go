@@ -156,9 +156,13 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 		t.fillIn(r)
 		return
 	}
-	slow := r.Node == rootID && len(t.table.nodes()) > 0 ||
+	uninformed := r.Node == rootID && t.link != nil && t.link.uninformed()
+	slow := uninformed || r.Node == rootID && len(t.table.nodes()) > 0 ||
 		i.kind == kindFar && i.rest == farProc || i.kind == kindRemote && i.file() != fileDir
 	do := func(ctx context.Context) {
+		if uninformed {
+			t.link.awaitFirstNews()
+		}
 		began := time.Now()
 		partial := slow && r.Node == rootID && !t.localOnly(r) && !t.fresh.enumerate(t.table.nodes()...)
 		items, e := t.list(ctx, r, i)

@@ -210,7 +210,6 @@ type server struct {
 	tree  *tree
 	fresh *refresher
 
-	news    context.Context // ends with the first news
 	ctx     context.Context // of the parts that tree needs
 	stop    context.CancelFunc
 	endWait context.CancelFunc // ends the requests that wait
@@ -220,20 +219,17 @@ func newServer(log *slog.Logger, conn *fuse.Conn, real *os.File, boot int64, bou
 	dial func(context.Context) (net.Conn, error)) *server {
 	s := &server{conn: conn, table: newTable(boot)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	news, first := context.WithCancel(s.ctx)
-	s.news = news
 	s.link = NewLink(log, dial, func(c *Cluster) {
 		s.tree.tell(s.table.setCluster(c)) // only names go: it does not wait
 		if !c.GetFenced() && s.table.suspended(anyNode) {
 			s.fresh.looked() // open files need their processes in the table again
 		}
-		first()
 	})
 	requests, cancel := context.WithCancel(s.ctx)
 	s.endWait = cancel
 	s.tree = newTree(requests, conn, s.table, s.link, real, bound)
 	s.fresh = newRefresher(s.ctx, s.table, s.link, s.tree.tell)
-	s.tree.fresh, s.fresh.rest = s.fresh, s.tree.answers.clear
+	s.tree.fresh, s.tree.link, s.fresh.rest = s.fresh, s.link, s.tree.answers.clear
 	return s
 }
 
@@ -275,7 +271,7 @@ func (s *server) catchUp() {
 	ctx, cancel := context.WithTimeout(s.ctx, newsWait)
 	defer cancel()
 	select {
-	case <-s.news.Done():
+	case <-s.link.informed:
 	case <-ctx.Done():
 		return
 	}

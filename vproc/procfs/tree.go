@@ -31,6 +31,7 @@ type tree struct {
 	table *Table
 	fresh *refresher
 	peers Peers
+	link  *Link           // may be nil
 	real  *os.File        // the plain proc(5) of this node
 	bound map[string]bool // its directories that are bind mounts in the view
 	ids   ownID           // who this process is
