@@ -90,13 +90,7 @@ func (c *Conn) untilWoken(ctx context.Context) (done func(), err error) {
 // Poll lets a handler of ServeInline poll for up to limit until done is closed, instead of detaching. It returns false
 // as soon as another request is waiting, and at once if polling does not pay.
 func (r *Request) Poll(limit time.Duration, done <-chan struct{}) (closed bool) {
-	polls := 0
-	return r.detach != nil && r.conn.handlerSpinner.Until(limit, func() bool {
-		// The thread that is to close done may have been woken on this CPU. The first call precedes the check of the
-		// load, so yielding then could cost a time slice.
-		if polls++; polls > 1 {
-			sys.Yield()
-		}
+	return r.detach != nil && r.conn.handlerSpinner.UntilYielding(limit, func() bool {
 		select {
 		case <-done:
 			closed = true

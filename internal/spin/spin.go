@@ -23,6 +23,8 @@ const (
 	maxBackoff = 63
 	// loadPeriod is how long a Spinner relies on one reading of the load.
 	loadPeriod = 2 * time.Millisecond
+	// sparePeriod is how long a CPU counts as spare. A single reading often includes threads that are about to sleep.
+	sparePeriod = 20 * time.Millisecond
 )
 
 // Spinner decides whether polling pays. The zero value is ready to use, by one goroutine at a time.
@@ -30,9 +32,9 @@ type Spinner struct {
 	skip    int // waits left without polling
 	backoff int // skip after the next failure
 
-	spare   bool // the result of hasSpareCPU
-	checked time.Time
-	load    func() bool // replaces hasSpareCPU in tests
+	spareUntil time.Time
+	checked    time.Time   // when hasSpareCPU was last called
+	load       func() bool // replaces hasSpareCPU in tests
 }
 
 // Until calls ready until it returns true, for at most limit. It may also return false at once. The caller then waits
@@ -59,6 +61,18 @@ func (s *Spinner) Until(limit time.Duration, ready func() bool) bool {
 	return true
 }
 
+// UntilYielding is Until for an event that may need another thread to run on this CPU.
+func (s *Spinner) UntilYielding(limit time.Duration, ready func() bool) bool {
+	first := true
+	return s.Until(limit, func() bool {
+		if !first { // the first call precedes the check of the load, so yielding could cost a time slice
+			sys.Yield()
+		}
+		first = false
+		return ready()
+	})
+}
+
 // Readable is Until for input on a descriptor, or its end.
 func (s *Spinner) Readable(fd int, limit time.Duration) bool {
 	return s.Until(limit, func() bool { return sys.Events(fd, unix.POLLIN) != 0 })
@@ -69,9 +83,11 @@ func (s *Spinner) mayPoll(now time.Time) bool {
 		if s.load == nil {
 			s.load = hasSpareCPU
 		}
-		s.spare, s.checked = s.load(), now
+		if s.checked = now; s.load() {
+			s.spareUntil = now.Add(sparePeriod)
+		}
 	}
-	return s.spare
+	return now.Before(s.spareUntil)
 }
 
 // hasSpareCPU reports whether every runnable thread of the machine has a CPU, and there is more than one.

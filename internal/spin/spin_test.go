@@ -24,6 +24,20 @@ func TestPollsOnlyWithSpareCPU(t *testing.T) {
 	}
 }
 
+// TestIgnoresBriefLoad: a Spinner stops polling only if no CPU has been spare for sparePeriod.
+func TestIgnoresBriefLoad(t *testing.T) {
+	spare, began := true, time.Now()
+	s := Spinner{load: func() bool { return spare }}
+	s.mayPoll(began)
+	spare = false
+	if !s.mayPoll(began.Add(loadPeriod)) {
+		t.Error("it does not poll after a single reading without a spare CPU")
+	}
+	if s.mayPoll(began.Add(sparePeriod)) {
+		t.Error("it polls under lasting load")
+	}
+}
+
 // TestBacksOff: a Spinner that never succeeds polls rarely, and one success restores it.
 func TestBacksOff(t *testing.T) {
 	const waits = 6400
