@@ -32,6 +32,7 @@ type directory struct {
 	dentryBarrier
 	turn
 	listingOrder
+	dirSyncState
 }
 
 // dentry is a cached directory entry.

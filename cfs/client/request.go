@@ -242,20 +242,33 @@ func (q *request) call(r *rpc.Request, onReply func(*rpc.Reply)) (*rpc.Reply, un
 	if e := q.checkSession(); e != 0 {
 		return nil, e
 	}
-	var reply *rpc.Reply
-	done := make(chan struct{})
-	q.startCall(r, func(answer *rpc.Reply) {
-		reply = answer
-		if onReply != nil && reply.Errno == 0 {
+	return q.finishCall(q.beginCall(r, onReply))
+}
+
+// pendingCall is a call that a request may wait for.
+type pendingCall struct {
+	done  chan struct{}
+	reply *rpc.Reply // set before done is closed
+}
+
+// beginCall is the first half of call.
+func (c *Client) beginCall(r *rpc.Request, onReply func(*rpc.Reply)) *pendingCall {
+	p := &pendingCall{done: make(chan struct{})}
+	c.startCall(r, func(reply *rpc.Reply) {
+		if p.reply = reply; onReply != nil && reply.Errno == 0 {
 			onReply(reply)
 		}
-		close(done)
+		close(p.done)
 	})
-	if q.pollAnswer(done) && !q.stopped() {
-		return reply, reply.Errno
+	return p
+}
+
+// finishCall waits for the reply.
+func (q *request) finishCall(p *pendingCall) (*rpc.Reply, unix.Errno) {
+	if p.reply == nil && (!q.pollAnswer(p.done) || q.stopped()) {
+		if e := q.wait(p.done); e != 0 {
+			return nil, e
+		}
 	}
-	if e := q.wait(done); e != 0 {
-		return nil, e
-	}
-	return reply, reply.Errno
+	return p.reply, p.reply.Errno
 }

@@ -11,13 +11,15 @@ const (
 	answerPollTime = 250 * time.Microsecond
 	// maxPolledBytes limits the unanswered changes of a request that polls, so that the socket has room for them.
 	maxPolledBytes = 64 << 10
+	// maxPolledCalls allows for the fsync and one that was sent ahead.
+	maxPolledCalls = 2
 )
 
 // pollAnswer sends an fsync and briefly polls for done without detaching, which saves two thread wake-ups. It reports
 // whether the answer has come. Other requests may rely on being detached after a call. It releases Client.mu.
 func (q *request) pollAnswer(done <-chan struct{}) bool {
 	conn := q.conn
-	if q.Op != fuse.Fsync && q.Op != fuse.Fsyncdir || conn == nil || len(q.calls) > 1 ||
+	if q.Op != fuse.Fsync && q.Op != fuse.Fsyncdir || conn == nil || len(q.calls) > maxPolledCalls ||
 		q.creditUsed > maxPolledBytes || !q.waitingSince.IsZero() {
 		return false
 	}
