@@ -4,12 +4,25 @@ import (
 	"bufio"
 	"net"
 	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/spin"
+	"ssi/internal/sys"
 )
+
+// pollTime is how long a connection may poll for an expected message. It covers the time between two commits of a
+// program that commits in a loop.
+const pollTime = time.Millisecond
 
 // buffered is a connection below TLS, which by itself makes a system call for each 16 KiB.
 type buffered struct {
 	net.Conn
-	reader *bufio.Reader
+	reader  *bufio.Reader
+	expects bool // see Conn.Expect
+	spinner spin.Spinner
 
 	mu     sync.Mutex
 	writer *bufio.Writer
@@ -23,7 +36,23 @@ func Buffer(conn net.Conn) net.Conn {
 		writer: bufio.NewWriterSize(conn, batchSize/2)}
 }
 
-func (b *buffered) Read(p []byte) (int, error) { return b.reader.Read(p) }
+func (b *buffered) Read(p []byte) (int, error) {
+	if b.expects && b.reader.Buffered() == 0 {
+		b.expects = false
+		b.poll()
+	}
+	return b.reader.Read(p)
+}
+
+// poll briefly polls for input. It yields, because the kernel may have woken the peer's thread on this CPU.
+func (b *buffered) poll() {
+	if socket, ok := b.Conn.(syscall.Conn); ok {
+		_ = sys.Control(socket, func(fd int) error { // the read reports any error
+			b.spinner.UntilYielding(pollTime, func() bool { return sys.Events(fd, unix.POLLIN) != 0 })
+			return nil
+		})
+	}
+}
 
 func (b *buffered) Write(p []byte) (int, error) {
 	b.mu.Lock()

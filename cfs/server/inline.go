@@ -27,15 +27,15 @@ type inlineJob struct {
 	watched   bool  // a timer will call overtake; it is not stopped after a job, because starting it wakes a thread
 }
 
-// backgroundUnlessQuick is like background, but runs do inline if the previous job was quick and no request is
-// waiting.
+// backgroundUnlessQuick is like background, but runs do inline if the previous job was quick and no request
+// other than an Fsync is waiting.
 func (s *Server) backgroundUnlessQuick(l *link, r *rpc.Request, do func(*rpc.Reply) error) {
 	timed := func(reply *rpc.Reply) error {
 		began := time.Now()
 		defer func() { l.inline.quick.Store(time.Since(began) < quickTime) }()
 		return do(reply)
 	}
-	if l.More() || len(l.slots) > 0 || !l.inline.quick.Swap(false) {
+	if l.More() && l.Preview().Op != rpc.Fsync || len(l.slots) > 0 || !l.inline.quick.Swap(false) {
 		s.background(l, r, timed)
 		return
 	}
@@ -49,6 +49,7 @@ func (l *link) runInline() bool {
 		return true
 	}
 	l.inline.next = nil
+	l.Expect() // programs that sync often make several calls in a row
 	l.slots <- struct{}{}
 	l.jobs.Add(1)
 	defer l.jobs.Done()
