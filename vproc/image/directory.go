@@ -28,8 +28,13 @@ const (
 func (s *Snapshot) takeDirectory() error {
 	link := s.path("cwd")
 	name, err := os.Readlink(link)
-	if s.Directory = []byte(name); err != nil || !strings.HasSuffix(name, removedSuffix) {
+	if s.Directory = []byte(name); err != nil {
 		return err
+	} else if !strings.HasSuffix(name, removedSuffix) {
+		if device, number := cachedIdentity(unix.AT_FDCWD, link); s.cfs[device] {
+			s.DirectoryNumber = number
+		}
+		return nil
 	}
 	n, removed, err := s.takeRemoved(link)
 	if err != nil {
@@ -38,6 +43,15 @@ func (s *Snapshot) takeDirectory() error {
 		s.RemovedDirectory = n
 	}
 	return nil
+}
+
+// cachedIdentity returns the device and inode number of a file without asking a server, or zeros.
+func cachedIdentity(dir int, name string) (device, number uint64) {
+	var st unix.Statx_t
+	if unix.Statx(dir, name, unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st) != nil {
+		return 0, 0
+	}
+	return unix.Mkdev(st.Dev_major, st.Dev_minor), st.Ino
 }
 
 // takeOpenRemoved describes an open file if it is a removed directory.
@@ -109,8 +123,13 @@ func (r *Restorer) findDirectory() error {
 	case r.RemovedDirectory != 0:
 		r.directory = r.found[r.RemovedDirectory-1]
 	case r.directory < 0 && !strings.HasPrefix(string(r.Directory), "/proc/"): // see isOfKernel
-		if _, err := r.look(r.Directory); err != nil {
+		fd, err := r.look(r.Directory)
+		if err != nil {
 			return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
+		}
+		// A migrating process gets the directory that it has. Any other must be reachable with the user's rights.
+		if _, number := cachedIdentity(fd, ""); r.move != nil && number != 0 && number == r.DirectoryNumber {
+			r.directory = fd
 		}
 	}
 	return nil

@@ -59,7 +59,7 @@ func (r *Restorer) Hold() (h Held, fds []int) {
 			r.queues[f], h.Queues, fds = fd, append(h.Queues, i), append(fds, fd)
 		}
 	}
-	if h.Directory = r.RemovedDirectory == 0 && r.holdDirectory(); h.Directory {
+	if h.Directory = r.RemovedDirectory == 0 && (r.directory >= 0 || r.holdDirectory()); h.Directory {
 		fds = append(fds, r.directory)
 	}
 	return h, fds
