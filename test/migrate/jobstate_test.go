@@ -48,3 +48,38 @@ signal.sigwait([signal.SIGUSR1]); syslog.syslog("second")' </dev/null >/dev/null
 	c.WaitOutput(1, "cat /run/log", "first")
 	c.WaitOutput(2, "cat /run/log", "second")
 }
+
+// TestSlowServerMigrates: a migration waits for a server that is working through its queue of connections.
+func TestSlowServerMigrates(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.Script(1, `cd /srv; mkfifo dialog; cat >server.py <<'END'
+import os, signal, socket, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+listener = socket.create_server(("127.0.0.1", 0))
+clients = [socket.create_connection(listener.getsockname()) for _ in range(6)]
+with open("dialog", "w") as f: print(os.getpid(), file=f)
+for _ in clients:
+    time.sleep(0.8); listener.accept()[0].sendall(b"x")
+signal.sigwait([signal.SIGUSR1])
+with open("dialog", "w") as f: print({c.recv(1) for c in clients}, file=f)
+END`)
+	c.Expect(nil, `cd /srv; setsid -f /usr/bin/python3 -S server.py </dev/null >/dev/null 2>&1
+pid=$(cat dialog); migrate -j 2 $pid >/dev/null; where_pid $pid; kill -USR1 $pid; cat dialog`, "^2\n{b'x'}\n$")
+}
+
+// TestUnreachableWorkingDirectory: a process keeps a working directory on CFS that its user cannot reach by name.
+func TestUnreachableWorkingDirectory(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.Script(1, "mkdir -m 700 /srv/private; mkdir -m 777 /srv/private/work; mkfifo -m 666 /srv/dialog")
+	for _, option := range []string{"", "-j"} {
+		c.Expect(nil, `cd /srv/private/work; setsid -f /usr/bin/python3 -ISc 'import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); os.setgroups([]); os.setgid(65534); os.setuid(65534)
+with open("/srv/dialog", "w") as f: print(os.getpid(), file=f)
+signal.sigwait([signal.SIGUSR1]); open("made", "w"); open("/srv/dialog", "w")' </dev/null >/dev/null 2>&1
+pid=$(cat /srv/dialog)
+for node in 2 3 1; do migrate `+option+` $node $pid >/dev/null; where_pid $pid; done
+kill -USR1 $pid; cat /srv/dialog; rm -v made`, "^2\n3\n1\nremoved 'made'\n$")
+	}
+}

@@ -1,10 +1,8 @@
 package steer
 
 import (
-	"context"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,15 +11,10 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
-	"ssi/internal/retry"
-	"ssi/internal/sys"
-	"ssi/internal/usock"
 	"ssi/ipc/relay"
 	"ssi/vproc/socket"
 )
 
-// quietTime is how long a process may take to accept the connections that have begun.
-const quietTime = 500 * time.Millisecond
 
 // Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
 type Departure struct {
@@ -68,46 +61,6 @@ func (s *Steering) Depart(pid int, to id.Node) (*Departure, error) {
 
 // PID is that of the process that holds the files: this one.
 func (d *Departure) PID() int { return os.Getpid() }
-
-// Quiet is for a process that still runs. New connections to those of its descriptors that listen wait from now on,
-// and it gets the time to accept the others. What is wrong with them Take is going to say.
-func (d *Departure) Quiet(ctx context.Context, fds []int) {
-	var substitutes []int
-	var ports []uint16
-	for _, fd := range fds {
-		own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
-		if err != nil {
-			continue
-		}
-		if usock.Listens(own) && d.haltForwarder(own) != nil {
-			substitutes = append(substitutes, own)
-			continue
-		} else if usock.Listens(own) {
-			_, _ = d.hold(own)
-		} else if port := d.s.ownPort(own); port != 0 {
-			ports = append(ports, port)
-		}
-		_ = unix.Close(own)
-	}
-	d.s.expectPorts(ports)
-	defer usock.CloseAll(substitutes)
-	waits := func(fd int) bool { return sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 }
-	ctx, cancel := context.WithTimeout(ctx, quietTime)
-	defer cancel()
-	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
-		tables := map[*guest][]entry{}
-		if !slices.ContainsFunc(substitutes, waits) && !slices.ContainsFunc(d.sockets, func(l *leaving) bool {
-			if tables[l.guest] == nil {
-				tables[l.guest], _ = l.guest.space().sockets(unix.IPPROTO_TCP)
-			}
-			return l.waiting() > 0 || slices.ContainsFunc(tables[l.guest], func(e entry) bool {
-				return e.state == unix.BPF_TCP_SYN_RECV && e.Local.Port == l.flow.Local.Port
-			})
-		}) {
-			return
-		}
-	}
-}
 
 // space is the network namespace of g; nil is that of this node, for both.
 func (g *guest) space() *netns {
