@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// leastSaved is the fewest bytes of copies that a template must save.
+	// leastSaved is the fewest bytes of copies that a template must save, unless it is for a job. Below that, the
+	// template lengthens the freeze.
 	leastSaved = 4 << 20
 	// maxInherited is the number of ranges that a process can inherit. Each takes a call to restore.
 	maxInherited = 1 << 17
@@ -73,7 +74,11 @@ func FindSharing(snapshots []*Snapshot, limit int64) *Sharing {
 			most += sizeOf(s.pages)
 		}
 	}
-	if most < leastSaved {
+	least := int64(leastSaved)
+	if snapshots[0].InJob() {
+		least = pageSize
+	}
+	if most < least {
 		return nil
 	}
 	for _, h := range sh.members {
@@ -91,7 +96,7 @@ func FindSharing(snapshots []*Snapshot, limit int64) *Sharing {
 	for _, family := range families {
 		sh.add(family, limit)
 	}
-	if sh.saved < leastSaved {
+	if sh.saved < least {
 		return nil
 	}
 	return sh
