@@ -160,7 +160,7 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 		}
 	}
 	if err == nil && !exists {
-		err = errno.New(errno.NotFound, "where", 0, "no process %d on node %d", req.PID, n)
+		err = errno.New(errno.NotFound, "", 0, "no process %d on node %d", req.PID, n)
 	}
 	return n, err
 }
