@@ -1,8 +1,10 @@
 package migrate_test
 
 import (
+	"os"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -35,4 +37,17 @@ setsid -f sh -c 'echo $$ >job; tail -s 0.02 -f ---disable-inotify questions | ./
 n=0; ask() { echo $1 >>questions; n=$((n+1)); until [ $(wc -l <answers) -ge $n ]; do sleep 0.02; done; }
 ask; job=$(cat job); for node in 2 3 1; do migrate -j $node $job >/dev/null; ask; done; ask write; cat answers`,
 		"^("+shared+"){5}$")
+}
+
+// TestJobSharesFilePages: even a small job keeps sharing the pages that it has changed in a file mapping or a stack.
+func TestJobSharesFilePages(t *testing.T) {
+	t.Parallel()
+	program, err := os.ReadFile("testdata/forkedfile.py")
+	testkit.Must(t, err)
+	c := harness.StartCFS(t, 3)
+	c.Script(1, "cat >/srv/forkedfile.py <<'END'\n"+string(program)+"END")
+	c.Expect(nil, `cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 forkedfile.py </dev/null >log 2>&1
+pid=$(cat dialog); check() { kill -USR1 $pid; cat dialog; }; check
+for node in 2 3 1; do migrate -j $node $pid >/dev/null; check; done; cat log; tr -s A-E <mapped`,
+		"^(True 1 1 0 1 0 1 1\n){4}ABCDE$")
 }

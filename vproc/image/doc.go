@@ -20,6 +20,7 @@
 //	savedjob.go     checkpoints of several processes
 //	owner.go        the rights that a user needs to restart those; also access.go
 //	template.go     pages that several processes share since fork(2); sharing.go finds them
+//	template_*.go   those of them that are in file mappings
 //	xsave.go        registers of another processor; also instructions.go, loader.go and vdso.go
 //	vdsocopy.go     the vDSO of another kernel
 //	huge.go         special cases for hugetlbfs memory, which is otherwise handled like unlinked files

@@ -493,7 +493,8 @@ type Template struct {
 	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // random; it is at the start
 	Start         uint64                 `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
 	End           uint64                 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
-	Areas         []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"` // only in the first member
+	Areas         []*Area                `protobuf:"bytes,4,rep,name=areas,proto3" json:"areas,omitempty"`   // only in the first member, as is the following; see template_files.go for those of files
+	Inodes        []*Inode               `protobuf:"bytes,5,rep,name=inodes,proto3" json:"inodes,omitempty"` // those of areas
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -552,6 +553,13 @@ func (x *Template) GetEnd() uint64 {
 func (x *Template) GetAreas() []*Area {
 	if x != nil {
 		return x.Areas
+	}
+	return nil
+}
+
+func (x *Template) GetInodes() []*Inode {
+	if x != nil {
+		return x.Inodes
 	}
 	return nil
 }
@@ -1720,12 +1728,13 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eHugePagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\r\n" +
-	"\v_login_user\"m\n" +
+	"\v_login_user\"\x97\x01\n" +
 	"\bTemplate\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\x04R\x03end\x12%\n" +
-	"\x05areas\x18\x04 \x03(\v2\x0f.ssi.image.AreaR\x05areas\"2\n" +
+	"\x05areas\x18\x04 \x03(\v2\x0f.ssi.image.AreaR\x05areas\x12(\n" +
+	"\x06inodes\x18\x05 \x03(\v2\x10.ssi.image.InodeR\x06inodes\"2\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x14\n" +
 	"\x05nodes\x18\x02 \x01(\fR\x05nodes\"\x89\x01\n" +
@@ -1914,19 +1923,20 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
 	2,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
 	11, // 17: ssi.image.Template.areas:type_name -> ssi.image.Area
-	7,  // 18: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	8,  // 19: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	19, // 20: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	3,  // 21: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	20, // 22: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	23, // 23: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	3,  // 24: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	12, // 25: ssi.image.Area.aio:type_name -> ssi.image.AioRing
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	21, // 18: ssi.image.Template.inodes:type_name -> ssi.image.Inode
+	7,  // 19: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	8,  // 20: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	19, // 21: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	3,  // 22: ssi.image.Thread.policy:type_name -> ssi.image.Policy
+	20, // 23: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	23, // 24: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	3,  // 25: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	12, // 26: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }

@@ -71,6 +71,10 @@ func (known fileSystems) inodeOf(fd int, name string) (*Inode, error) {
 
 func (in *Inode) regular() bool { return in.Mode&unix.S_IFMT == unix.S_IFREG }
 
+func (in *Inode) sameAccess(other *Inode) bool {
+	return in.Mode == other.Mode && in.User == other.User && in.Group == other.Group
+}
+
 // takeInode returns the number of what a link of /proc leads to; written tells that the process may write to it.
 func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 	var st unix.Stat_t
@@ -247,8 +251,7 @@ func (r *Restorer) find(in *Inode) (int, error) {
 		(sameNode || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
-	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group,
-		!same && (in.Written || in.Watched || !equal):
+	case !here.sameAccess(in), !same && (in.Written || in.Watched || !equal):
 		err = errors.New("the path refers to a different file here")
 	case in.Mapped && !in.Written && !equal:
 		err = errors.New("the mapped file has changed")

@@ -88,7 +88,7 @@ func FindSharing(snapshots []*Snapshot, limit int64) *Sharing {
 	t, families := sh.template, overlapping(parts)
 	room := uint64(hugeSize)
 	for _, family := range families {
-		room += spanOf(family).size() + 2*hugeSize
+		room += spanOf(family).size() + 2*hugeSize + pageSize
 	}
 	const far = 1 << 45 // from where programs have their heaps and their mappings
 	t.Start = gap(areas, far, room)
@@ -104,12 +104,24 @@ func FindSharing(snapshots []*Snapshot, limit int64) *Sharing {
 
 // findParts finds the areas whose pages fork(2) shares, and that can be moved into place.
 func (h *heir) findParts() {
-	for a, pages := range h.plainPages() {
-		if len(pages) > 0 && !a.has("ms") && !a.has("dc") {
-			h.parts = append(h.parts, &part{Area: a, of: h, kind: fmt.Sprint(a.mapping()), pages: pages})
+	for a, pages := range h.pagesOf(h.inheritable) {
+		if len(pages) == 0 {
+			continue
 		}
+		kind := fmt.Sprintln(a.mapping())
+		if a.Inode != 0 {
+			in := h.Inodes[a.Inode-1]
+			kind += fmt.Sprint(in.Device, in.Number, a.Start-a.Offset)
+		}
+		h.parts = append(h.parts, &part{Area: a, of: h, kind: kind, pages: pages})
 	}
 	slices.SortFunc(h.parts, func(a, b *part) int { return byAddress(a.Area, b.Area) })
+}
+
+// inheritable reports whether an area can come from a template.
+func (s *Snapshot) inheritable(a *Area) bool {
+	return a.Kernels == "" && a.has("wr") && !slices.ContainsFunc([]string{"ms", "dc", "dp", "gu", "lo"}, a.has) &&
+		(a.Inode == 0 || s.inheritsFile(a))
 }
 
 // overlapping returns the groups of parts that are of one kind and overlap, each in the order of their addresses.
@@ -153,8 +165,11 @@ func (sh *Sharing) add(family []*part, limit int64) {
 	for _, p := range family {
 		p.inTemplate = to + p.Start - span.Start
 	}
-	t.End = to + span.size()
-	t.Areas = append(t.Areas, &Area{Start: to, End: t.End, Flags: span.Flags})
+	area := &Area{Start: to, End: to + span.size(), Flags: span.Flags}
+	if family[0].Inode != 0 {
+		t.addFile(area, family)
+	}
+	t.Areas, t.End = append(t.Areas, area), area.End+pageSize // package standin finds the end by an anonymous page
 }
 
 // nextPage returns the lowest address from at on where a part has a page, or 0. at must not decrease between calls.
@@ -216,9 +231,10 @@ func (sh *Sharing) compare(family []*part, start, end, shift uint64) {
 }
 
 // readFrames identifies each page of a range by its frame or its place in swap; see proc_pid_pagemap(5). Pages that
-// are missing, exclusive or outside the part get 0, as do all without CAP_SYS_ADMIN. If that is all, it returns nil.
+// are missing, exclusive, in the page cache or outside the part get 0, as do all without CAP_SYS_ADMIN. If that is
+// all, it returns nil.
 func (p *part) readFrames(start, end uint64) (frames []uint64) {
-	const frame, exclusive, swapped, present = 1<<55 - 1, 1 << 56, 1 << 62, 1 << 63
+	const frame, exclusive, ofFile, swapped, present = 1<<55 - 1, 1 << 56, 1 << 61, 1 << 62, 1 << 63
 	from, to := max(start, p.Start), min(end, p.End)
 	if from >= to {
 		return nil
@@ -228,7 +244,8 @@ func (p *part) readFrames(start, end uint64) (frames []uint64) {
 		return nil
 	}
 	for i := (from - start) / pageSize; len(entries) > 0; i, entries = i+1, entries[8:] {
-		if e := binary.NativeEndian.Uint64(entries); e&frame != 0 && e&exclusive == 0 && e&(swapped|present) != 0 {
+		e := binary.NativeEndian.Uint64(entries)
+		if e&frame != 0 && e&(exclusive|ofFile) == 0 && e&(swapped|present) != 0 {
 			if frames == nil {
 				frames = make([]uint64, (end-start)/pageSize)
 			}

@@ -36,13 +36,14 @@ func (t *Template) isIn(pid int) bool {
 // Spooled is a template whose pages have arrived. It must be closed.
 type Spooled struct {
 	*Template
-	pages *os.File // at their distance from Start
+	pages *os.File   // at their distance from Start
+	files []*os.File // for Inodes; see OpenFiles
 }
 
 // ReadTemplate reads what Sharing.Write has written, and no more.
 func ReadTemplate(from io.Reader, t *Template) (*Spooled, error) {
 	if len(t.Name) == 0 || len(t.Name) > pageSize ||
-		slices.ContainsFunc(t.Areas, func(a *Area) bool { return !t.holds(a) }) {
+		slices.ContainsFunc(t.Areas, func(a *Area) bool { return !t.holds(a) || !t.validFile(a) }) {
 		return nil, fmt.Errorf("%w: invalid template", ErrDamaged)
 	}
 	f, err := sys.MemoryFile("ssi-template", 0, nil)
@@ -55,7 +56,7 @@ func ReadTemplate(from io.Reader, t *Template) (*Spooled, error) {
 		switch h, data, err = in.record(maxData); {
 		case err != nil:
 		case h.Of == ofEnd:
-			return &Spooled{t, f}, nil
+			return &Spooled{Template: t, pages: f}, nil
 		case h.Of != ofMemory || h.At < t.Start || h.At >= t.End || uint64(len(data)) > t.End-h.At:
 			err = fmt.Errorf("%w: pages at %#x", ErrDamaged, h.At)
 		default:
@@ -66,26 +67,46 @@ func ReadTemplate(from io.Reader, t *Template) (*Spooled, error) {
 	return nil, err
 }
 
-// Close frees the pages.
-func (s *Spooled) Close() { _ = s.pages.Close() }
+// Close frees the pages and files.
+func (s *Spooled) Close() {
+	for _, f := range append(s.files, s.pages) {
+		_ = f.Close()
+	}
+}
 
-// Calls returns the system calls with which a task maps the template, over whatever it has from Start to End.
-func (s *Spooled) Calls() (calls []sys.Call) {
-	for _, a := range append([]*Area{{Start: s.Start, End: s.Start + pageSize, Flags: []string{"rd", "wr"}}},
-		s.Areas...) {
-		prot, flags, advice := a.mapping()
-		calls = append(calls, sys.Call{Nr: unix.SYS_MMAP,
-			Args: [6]uint64{a.Start, a.size(), uint64(prot), uint64(flags | unix.MAP_FIXED)}})
-		for _, advice := range advice {
-			calls = append(calls, sys.Call{Nr: unix.SYS_MADVISE, Args: [6]uint64{a.Start, a.size(), uint64(advice)}})
+// Calls returns the system calls with which a task maps the anonymous areas of the template, over whatever it has from
+// Start to End.
+func (s *Spooled) Calls() []sys.Call {
+	name := &Area{Start: s.Start, End: s.Start + pageSize, Flags: []string{"rd", "wr"}}
+	return append(name.mapCalls(0), s.mapCalls(0, 0)...)
+}
+
+// mapCalls returns the calls that map the areas of an inode, which the task has open as fd.
+func (t *Template) mapCalls(inode uint32, fd uint64) (calls []sys.Call) {
+	for _, a := range t.Areas {
+		if a.Inode == inode {
+			calls = append(calls, a.mapCalls(fd)...)
 		}
 	}
 	return calls
 }
 
-// Fill moves the pages into a task that has made the Calls. It works only once.
+func (a *Area) mapCalls(fd uint64) []sys.Call {
+	prot, flags, advice := a.mapping()
+	calls := []sys.Call{{Nr: unix.SYS_MMAP,
+		Args: [6]uint64{a.Start, a.size(), uint64(prot), uint64(flags | unix.MAP_FIXED), fd, a.Offset}}}
+	for _, advice := range advice {
+		calls = append(calls, sys.Call{Nr: unix.SYS_MADVISE, Args: [6]uint64{a.Start, a.size(), uint64(advice)}})
+	}
+	return calls
+}
+
+// Fill moves the pages into a task that has made the Calls and FileCalls. It works only once.
 func (s *Spooled) Fill(pid int) error {
 	fd, buffer := int(s.pages.Fd()), make([]byte, maxData)
+	if err := s.clearFilePages(pid, buffer); err != nil {
+		return err
+	}
 	for at := int64(0); ; {
 		start, err := unix.Seek(fd, at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"ssi/internal/api"
+	"ssi/internal/usock"
 	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
 )
@@ -53,6 +54,12 @@ func (t *target) receiveTemplate(dump *image.Process) (release func(), err error
 	spooled, err := image.ReadTemplate(t.stream, dump.Template)
 	if err != nil {
 		return nil, err
+	}
+	if find := t.engine.c.Context; find != nil && len(spooled.Inodes) > 0 {
+		if ns, root, err := find(t.engine.ctx, 0); err == nil { // otherwise the members get copies
+			spooled.OpenFiles(root)
+			usock.CloseAll([]int{ns, root})
+		}
 	}
 	unload := t.cmd.UseTemplate(spooled)
 	return func() { unload(); spooled.Close() }, nil

@@ -95,7 +95,8 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 }
 
 func (in *incoming) UseTemplate(t *image.Spooled) (release func()) {
-	in.template = &standin.Template{Start: t.Start, Size: t.End - t.Start, Calls: t.Calls(), Fill: t.Fill}
+	in.template = &standin.Template{Start: t.Start, Size: t.End - t.Start, Calls: t.Calls(), Fill: t.Fill,
+		Files: t.Files(), FileCalls: t.FileCalls}
 	return func() { in.runner.c.Places.Unload(in.template) }
 }
 

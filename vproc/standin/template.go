@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -21,6 +22,9 @@ type Template struct {
 	Calls       []sys.Call          // map the memory within that range
 	Fill        func(pid int) error // writes the content
 
+	Files     []*os.File
+	FileCalls func(index int, fd uint64) []sys.Call // maps one of Files, which the placeholder has open as fd
+
 	used bool
 }
 
@@ -36,6 +40,9 @@ func (m *Maker) load(s *standin, t *Template) {
 		s.template = t
 		err = m.callAll(s, t.Calls)
 	}
+	if err == nil && len(t.Files) > 0 {
+		err = m.mapFiles(s, t)
+	}
 	if err == nil {
 		err = t.Fill(int(s.pid))
 	}
@@ -44,6 +51,31 @@ func (m *Maker) load(s *standin, t *Template) {
 		m.c.Log.Warn("arriving processes get separate copies of the pages that they share",
 			"op", "standin", "pid", s.pid, "err", err)
 	}
+}
+
+// mapFiles lends a placeholder each file of a template, and has it map that.
+func (m *Maker) mapFiles(s *standin, t *Template) error {
+	daemon := sys.Call{Nr: unix.SYS_PIDFD_OPEN, Args: [6]uint64{uint64(os.Getpid())}}
+	return m.withOpened(s, daemon, func(pidfd uint64) error {
+		for i, f := range t.Files {
+			get := sys.Call{Nr: unix.SYS_PIDFD_GETFD, Args: [6]uint64{pidfd, uint64(f.Fd())}}
+			err := m.withOpened(s, get, func(fd uint64) error { return m.callAll(s, t.FileCalls(i, fd)) })
+			if err != nil {
+				return fmt.Errorf("map %s: %w", f.Name(), err)
+			}
+		}
+		return nil
+	})
+}
+
+// withOpened has a placeholder make a call that returns a descriptor, and close that after use.
+func (m *Maker) withOpened(s *standin, open sys.Call, use func(fd uint64) error) error {
+	if err := m.callAll(s, []sys.Call{open}); err != nil {
+		return err
+	}
+	fd, _, _ := m.arena.Result(0)
+	err := use(uint64(fd))
+	return cmp.Or(err, m.callAll(s, []sys.Call{{Nr: unix.SYS_CLOSE, Args: [6]uint64{uint64(fd)}}}))
 }
 
 // callAll has a placeholder make system calls until one fails.
