@@ -15,7 +15,6 @@ import (
 	"ssi/vproc/socket"
 )
 
-
 // Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
 type Departure struct {
 	Cache bool // regular files that stay are cached where it goes: see served.File
