@@ -116,6 +116,10 @@ func (c *Client) repairDentry(d *inode, name string) {
 		return
 	}
 	id, kernel, flags := d.id, c.kernel, d.dir.stale[name].flags
+	if e := d.dir.names[name]; flags&stalePositive != 0 && e.inKernel && c.cachedDir(e.file) != nil {
+		// A lookup, such as that of an earlier repair, has brought the right directory, whose mounts must stay.
+		flags = flags&^stalePositive | staleNegative
+	}
 	c.mu.Unlock()
 	// These fail only when the mount is gone.
 	switch {
