@@ -30,6 +30,15 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 	return parseRelatives(string(b))
 }
 
+// LogicalRelativesOf is RelativesOf for a daemon, and reports the daemon's own parent as 1. That is ssi's init, which
+// adopts orphans even if it is not PID 1, as where systemd runs.
+func LogicalRelativesOf(pid int32) (r Relatives, ok bool) {
+	if r, ok = RelativesOf(pid); ok && int(r.Parent) == os.Getppid() {
+		r.Parent = 1
+	}
+	return r, ok
+}
+
 // InForeground reports whether the group of a process is the foreground of its controlling terminal.
 func (r Relatives) InForeground() bool { return r.Terminal != 0 && r.Foreground == r.Group }
 

@@ -31,7 +31,7 @@ func clusterProcesses() (map[int32]proc.Relatives, error) {
 	}
 	all := map[int32]proc.Relatives{}
 	for _, pid := range pids {
-		if r, ok := proc.RelativesOf(int32(pid)); ok && protocol.IsClusterPID(int32(pid)) {
+		if r, ok := proc.LogicalRelativesOf(int32(pid)); ok && protocol.IsClusterPID(int32(pid)) {
 			all[int32(pid)] = r
 		}
 	}

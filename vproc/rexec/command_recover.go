@@ -42,7 +42,7 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate
 	var placed []standin.Survivor
 	resumed := map[int32]bool{}
 	keepPlace := func(pid int32) {
-		own, _ := proc.RelativesOf(pid)
+		own, _ := proc.LogicalRelativesOf(pid)
 		place := proc.Place{PID: pid, Parent: own.Parent, Group: own.Group, Session: own.Session}
 		resumed[pid], placed = true, append(placed, standin.Survivor{Place: place})
 	}

@@ -237,7 +237,7 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 // have usually just exited. For the others, the next update creates new holders.
 func (ht *holderTable) endFormerMembers(ids []int32) {
 	for pid := range ht.held {
-		own, _ := proc.RelativesOf(pid)
+		own, _ := proc.LogicalRelativesOf(pid)
 		if !slices.Contains(ids, pid) && (own.Parent <= 1 || ht.isHolder(own.Parent)) &&
 			(slices.Contains(ids, own.Group) || slices.Contains(ids, own.Session)) {
 			ht.end(pid, unix.WaitStatus(unix.SIGKILL))
@@ -250,7 +250,7 @@ func (ht *holderTable) checkUnused(ids []int32) error {
 	pids, err := proc.Numbers("/proc")
 	for _, number := range pids {
 		pid := int32(number)
-		own, exists := proc.RelativesOf(pid)
+		own, exists := proc.LogicalRelativesOf(pid)
 		switch holder := ht.isHolder(pid); {
 		case !exists || own.State == 'Z' || ht.c.Places.Stands(pid):
 		case holder && slices.Contains(ids, pid) && own.Parent > 1 && !ht.isHolder(own.Parent):

@@ -94,7 +94,7 @@ func (m *Maker) Adopt(survivors []Survivor) {
 		}
 	}
 	for _, pid := range m.unclaimed() {
-		r, _ := proc.RelativesOf(int32(pid))
+		r, _ := proc.LogicalRelativesOf(int32(pid))
 		_, placed := m.placed[r.Parent]
 		mirror := r.Parent > 1 && !placed && !isStandIn(int(r.Parent)) // its parent's home is this node
 		if (mirror || sessions[r.Session]) && m.reportsHere(pid) {
@@ -106,7 +106,7 @@ func (m *Maker) Adopt(survivors []Survivor) {
 	m.reclaim()
 	m.endEarlier()
 	for pid, s := range m.all {
-		r, _ := proc.RelativesOf(pid)
+		r, _ := proc.LogicalRelativesOf(pid)
 		s.parent, s.group, s.session, s.tty = r.Parent, r.Group, r.Session, -int(r.Terminal)
 		_, hasLeader := proc.RelativesOf(r.Session)
 		s.successor = !hasLeader && s.parent == 1 && s.group == s.session

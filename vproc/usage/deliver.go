@@ -47,7 +47,7 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 		end()
 		return err
 	}
-	own, _ := proc.RelativesOf(int32(pid))
+	own, _ := proc.LogicalRelativesOf(int32(pid))
 	child, gone := processOf(pid)
 	if own.Parent <= 1 || gone != nil {
 		end()

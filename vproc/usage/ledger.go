@@ -194,7 +194,7 @@ func (l ledger) book(pid int, more Account) error {
 
 // heirOf is the parent of a process, if the time of its children counts for that: not for who ignores SIGCHLD.
 func heirOf(pid int) (process, bool) {
-	r, _ := proc.RelativesOf(int32(pid))
+	r, _ := proc.LogicalRelativesOf(int32(pid))
 	if r.Parent <= 1 {
 		return process{}, false
 	}
