@@ -56,13 +56,9 @@ drain names everything that would still be lost with the node, and then fails. W
 		Args: Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.run(cmd, args[0], func(ctx context.Context, n id.Node) error {
-				if !r.dryRun {
-					state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause}
-					if err := setState(ctx, env, state); err != nil {
-						return err
-					}
-				}
-				return r.drain(ctx, n)
+				return r.drain(ctx, n, func() error {
+					return setState(ctx, env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
+				})
 			})
 		},
 		ValidArgsFunction: completeNodes(env, false),
@@ -125,9 +121,9 @@ func (r *drainRun) drainer() *drain.Drainer {
 		}}
 }
 
-// drain migrates the jobs of a node, and fails if something would be lost.
-func (r *drainRun) drain(ctx context.Context, n id.Node) error {
-	result, err := r.drainer().Drain(ctx, n)
+// drain migrates the jobs of a node, and fails if something would be lost. For shut, see drain.Drainer.Start.
+func (r *drainRun) drain(ctx context.Context, n id.Node, shut func() error) error {
+	result, err := r.drainer().Start(ctx, n, shut)
 	if errno.Is(err, errno.NotFound) && !r.dryRun { // the node runs an earlier release
 		told := *r.env
 		told.Stdout = r.out
@@ -202,15 +198,17 @@ func drainBeforeShutdown(ctx context.Context, env *Env, n id.Node, force bool) e
 	// An earlier release hides the processes of a node that is SHUTDOWN.
 	if _, err := Call[api.Survey](ctx, env, api.MethodSurvey, api.SurveyParams{Node: n}); err != nil ||
 		info.State != api.Up {
-		return r.drain(ctx, n)
+		return r.drain(ctx, n, func() error { return nil })
 	}
 	state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: "clusternode_shutdown --drain", UntilReboot: true}
-	if err := setState(ctx, env, state); err != nil {
-		return err
-	}
-	if err = r.drain(ctx, n); err != nil {
+	shut := false
+	err = r.drain(ctx, n, func() error {
+		shut = true
+		return setState(ctx, env, state)
+	})
+	if err != nil && shut {
 		state.State, state.Cause = api.Up, "the drain has failed"
 		return errors.Join(err, setState(context.WithoutCancel(ctx), env, state))
 	}
-	return nil
+	return err
 }

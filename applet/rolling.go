@@ -129,7 +129,7 @@ func (r *rolling) rootServer(ctx context.Context) id.Node {
 func (r *rolling) rehearse(ctx context.Context, nodes []id.Node) (failed error) {
 	for _, n := range nodes {
 		run := &drainRun{env: r.env, out: r.env.Stdout, dryRun: true}
-		failed = cmp.Or(failed, run.drain(ctx, n))
+		failed = cmp.Or(failed, run.drain(ctx, n, nil))
 	}
 	return failed
 }

@@ -90,6 +90,7 @@ type pass struct {
 	lastTarget id.Node          // of the last job that has moved
 	objects    map[string]error // the outcomes of moveObjects, by name
 	forced     bool             // the jobs that stay are given up
+	stranded   []Remnant        // jobs that have moved without their addresses
 
 	separate  bool             // see api.SurveyParams
 	draining  bool             // the pass is a drain, and no dry run
@@ -203,7 +204,7 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 }
 
 func (p *pass) result(s api.Survey) *Result {
-	r := &Result{Objects: p.remainingObjects(s)}
+	r := &Result{Jobs: slices.Clone(p.stranded), Objects: p.remainingObjects(s)}
 	for _, job := range s.Jobs {
 		if job.Kind == api.JobIdleLogin {
 			r.Logins = append(r.Logins, job)
@@ -229,6 +230,9 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 		return false
 	case job.Kind == api.JobMixed && len(job.Callers) == 0:
 		p.failures[job.PID] = errors.New("it has a parent on another node, and processes that began here")
+		return false
+	case job.Kind == api.JobMixed && len(job.Callers) > 1 && len(job.Addresses) > 0:
+		p.failures[job.PID] = fmt.Errorf("several commands of other nodes share its address %s", job.Addresses[0])
 		return false
 	case job.Kind == api.JobMixed:
 		for _, pid := range job.Callers {
@@ -355,11 +359,17 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 			return err
 		}
 	}
+	if from != p.node || p.draining { // then the services have left, or are leaving
+		job.Addresses = nil
+	}
 	var done api.Migrated
-	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: api.MigrateProcess{
-		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun}}, &done)
+	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, Addresses: job.Addresses,
+		MigrateProcess: api.MigrateProcess{PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun}}, &done)
 	if err == nil && len(done.With) > 0 {
 		p.Moved(Move{job, done.With})
+	}
+	if done.Stranded != "" {
+		p.stranded = append(p.stranded, Remnant{job, "its address has not followed it: " + done.Stranded})
 	}
 	if e, ours := errors.AsType[*errno.Error](err); ours { // the caller names the job and its node
 		_, reason, _ := strings.Cut(e.Text, "cannot migrate the processes: ")
@@ -390,6 +400,9 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 				return elsewhere, err
 			}
 			failed := p.returnJobs(ctx, survey.Jobs, node)
+			if len(p.stranded) > 0 {
+				return elsewhere, fmt.Errorf("%s has returned, but %s", Name(p.stranded[0].Job), p.stranded[0].Reason)
+			}
 			elsewhere = slices.DeleteFunc(elsewhere, func(r Remnant) bool { return p.failures[r.Job.PID] != nil })
 			if elsewhere = append(elsewhere, p.result(api.Survey{Jobs: failed}).Jobs...); len(failed) == 0 ||
 				retry.Pause(ctx, refillPause) != nil {

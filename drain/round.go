@@ -160,12 +160,12 @@ func (r *roll) drain(ctx context.Context, node id.Node) error {
 	}) {
 		return r.yield(ctx)
 	}
-	if !r.Before.Drained {
-		if err := r.setState(ctx, node, api.Shutdown); err != nil {
-			return err
+	result, err := r.drainer(ctx).Start(ctx, node, func() error {
+		if r.Before.Drained {
+			return nil
 		}
-	}
-	result, err := r.drainer(ctx).Drain(ctx, node)
+		return r.setState(ctx, node, api.Shutdown)
+	})
 	if err != nil {
 		return err
 	}

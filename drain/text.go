@@ -34,6 +34,9 @@ func (m *Move) Describe(dryRun bool) string {
 	}
 	first := m.Migrations[0]
 	where := fmt.Sprintf("from node %d to node %d, with %.1f MiB", first.From, first.To, float64(size)/(1<<20))
+	for _, addr := range m.Job.Addresses {
+		where += fmt.Sprint(" and the address ", addr)
+	}
 	if dryRun {
 		return fmt.Sprintf("%s could move %s.", Name(m.Job), where)
 	}

@@ -119,11 +119,13 @@ func (n *role) assemble() (a *assembly, err error) {
 	shared.Register(local, c.Registry())
 	devshm.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
+	services := service.New(service.Config{Cluster: c, Shared: n.cfg.Root == config.RootShared, Log: n.log,
+		Prepare: func(ctx context.Context) error { return space.InView(ctx, cfs.ShareLogs) }})
 	var director *lvs.Director // is set before any part runs
 	space, err = vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,
-		Directs: func() bool { return director.Directs() },
-		Desk:    io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
+		Directs: func() bool { return director.Directs() }, Services: services,
+		Desk: io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}
@@ -150,8 +152,6 @@ func (n *role) assemble() (a *assembly, err error) {
 			return nil
 		}})
 	}
-	services := service.New(service.Config{Cluster: c, Shared: n.cfg.Root == config.RootShared, Log: n.log,
-		Prepare: func(ctx context.Context) error { return space.InView(ctx, cfs.ShareLogs) }})
 	services.Register(local)
 	a.add(Part{Name: "services", Serve: services.Serve, Fence: services.Fence, Gone: services.Gone,
 		Status: services.Status, Run: func(ctx context.Context) error {

@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -29,7 +30,7 @@ func addressOf(name string) string {
 // dropAddress takes one from this node, if text is one.
 func dropAddress(text string) error {
 	if p, err := parseAddress(text); err == nil {
-		return netconf.DropFloating(p.Addr())
+		return errors.Join(netconf.DropFloating(p.Addr()), unmute(p.Addr()))
 	}
 	return nil
 }

@@ -8,29 +8,15 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/id"
 )
 
 // move notes where somebody wants a service and its group.
 func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 	return s.update(ctx, func(state *api.ServiceState) (bool, error) {
 		p.Service = leaderOf(state, p.Service)
-		u, ok := state.Units[p.Service]
-		if !ok {
-			return false, errno.New(errno.NotFound, "move", 0,
-				"%s is not placed by the cluster; run `ssi service place %s any` first",
-				p.Service, p.Service)
-		}
-		if place, err := ParsePlace(u.Place); err != nil || place.Kind != PlaceAny && place.Kind != PlaceInit {
-			return false, errno.New(errno.Invalid, "move", 0,
-				"%s sets the fixed placement %q; change it with `ssi service place`", u.From, u.Place)
-		}
-		if p.Node != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), p.Node) {
-			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"the node is not accepting placed services now")
-		}
-		if p.Node != 0 && !agrees(state, p.Service, p.Node) {
-			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"%s is not installed on that node, or its placement there is missing or different", p.Service)
+		if err := s.checkMove(state, p.Service, p.Node); err != nil {
+			return false, err
 		}
 		for i, f := range state.Failures {
 			if leaderOf(state, f.Service) == p.Service { // this move replaces the failovers
@@ -42,6 +28,30 @@ func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 		}
 		return true, nil
 	})
+}
+
+// checkMove returns an error if a service cannot be moved to a node, which may be 0.
+func (s *Services) checkMove(state *api.ServiceState, name string, to id.Node) error {
+	name = leaderOf(state, name)
+	u, ok := state.Units[name]
+	if !ok {
+		return errno.New(errno.NotFound, "move", 0,
+			"%s is not placed by the cluster; run `ssi service place %s any` first",
+			name, name)
+	}
+	if place, err := ParsePlace(u.Place); err != nil || place.Kind != PlaceAny && place.Kind != PlaceInit {
+		return errno.New(errno.Invalid, "move", 0,
+			"%s sets the fixed placement %q; change it with `ssi service place`", u.From, u.Place)
+	}
+	if to != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), to) {
+		return errno.New(errno.Unavailable, "move", to,
+			"the node is not accepting placed services now")
+	}
+	if to != 0 && !agrees(state, name, to) {
+		return errno.New(errno.Unavailable, "move", to,
+			"%s is not installed on that node, or its placement there is missing or different", name)
+	}
+	return nil
 }
 
 // noteActive remembers which units of the leaving services run. Every stop job calls it before it stops anything,

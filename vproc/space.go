@@ -53,6 +53,7 @@ type Config struct {
 
 	KeepsContext func() bool // see rexec.Config
 	Directs      func() bool // see lvs.Director.Directs
+	Services     Services
 
 	LockSources  []locktab.Source // see locktab.Config
 	SharedMounts func() []string
@@ -79,6 +80,7 @@ type Space struct {
 	locations      *place.Table
 	dispatcher     func() int
 	directs        func() bool
+	services       Services
 	signalRequests *rate.Queue[signalRequest] // migrations requested by SIGMIGRATE
 
 	programs *loadlist.Watcher // the programs registered for load levelling
@@ -90,7 +92,7 @@ type Space struct {
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
 	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk, directs: c.Directs,
-		signalRequests: rate.NewQueue[signalRequest](maxSignalRequests)}
+		services: c.Services, signalRequests: rate.NewQueue[signalRequest](maxSignalRequests)}
 	defer func() {
 		if err != nil {
 			s.Close()

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/netconf"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -36,10 +37,7 @@ const drainedTimeout = 15 * time.Second
 // registerDrain registers the methods for package drain, which the local socket forwards to the node concerned.
 func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 	t.Handle(api.MethodSurvey, ics.JSON(s.survey))
-	t.Handle(api.MethodMigrateFrom, ics.JSON(func(ctx context.Context, m api.MigrateFrom) (api.Migrated, error) {
-		all, err := s.rexec.MigrateTogether(ctx, api.Peer{}, m.MigrateProcess)
-		return api.Migrated{With: all}, err
-	}))
+	t.Handle(api.MethodMigrateFrom, ics.JSON(s.migrateFrom))
 	forwardToIOD(t, local, api.MethodFetchSysV, func(p api.FetchSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodRecallSysV, func(p api.RecallSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodMoveShm, func(p api.ShmMove) id.Node { return p.Node })
@@ -110,6 +108,9 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if survey.Objects, err = s.rexec.Served(ctx); err != nil {
 		return survey, err
 	}
+	if s.services.HasMutedAddress() {
+		survey.Objects = append(survey.Objects, api.MutedServiceAddress)
+	}
 	all, err := s.userProcesses()
 	if err != nil {
 		return survey, err
@@ -155,6 +156,10 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 	if err != nil {
 		return nil, err
 	}
+	addresses, err := netconf.FloatingAddresses()
+	if err != nil {
+		return nil, err
+	}
 	var found []int32
 	for _, pid := range pids {
 		if inProcessSpace(pid, namespace) {
@@ -169,7 +174,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 		}
 		seen[found[0]] = true
 		isSurrogate := slices.Contains(surrogates, pid)
-		p, ok := jobs.Read(found[0])
+		p, ok := jobs.Read(found[0], addresses)
 		if !ok || s.locations.Hidden(pid) && !isSurrogate || servesCluster(&p) {
 			continue
 		}

@@ -1,6 +1,10 @@
 package api
 
-import "ssi/internal/id"
+import (
+	"net/netip"
+
+	"ssi/internal/id"
+)
 
 // Methods from which package drain builds `ssi drain`. They act on any node, and require root.
 const (
@@ -44,6 +48,8 @@ type Job struct {
 
 	Callers  []id.PID `json:"callers,omitempty"`   // of JobMixed: the members with a caller and no parent in it
 	TempFile string   `json:"temp_file,omitempty"` // a node-local temporary file that it may need
+
+	Addresses []netip.Addr `json:"addresses,omitempty"` // those of the node's services on which it has sockets
 }
 
 // JobKind says how a job is tied to its node.
@@ -62,6 +68,7 @@ const (
 type MigrateFrom struct {
 	Node id.Node `json:"node"`
 	MigrateProcess
+	Addresses []netip.Addr `json:"addresses,omitempty"` // see Job; their services follow the processes
 }
 
 const (
@@ -129,3 +136,9 @@ func (r *Round) Active() bool { return !r.Finished() && r.Stopped == "" }
 
 // UnfinishedMigration is in Survey.Objects while a process may be arriving, which Survey.Jobs does not list yet.
 const UnfinishedMigration = "an unfinished migration"
+
+// These are in Survey.Objects if a job would lose its clients when the node's services leave.
+const (
+	ForwardedServiceSockets = "sockets of migrated processes on the address of a service; migrate them back"
+	MutedServiceAddress     = "a service address that has not followed its job; use `ssi service move`"
+)

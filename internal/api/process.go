@@ -174,7 +174,8 @@ const (
 // Migrated answers a MigrateProcess: with one move, or, if that has With, with all and nothing else.
 type Migrated struct {
 	Migration
-	With []Migration `json:"with,omitempty"`
+	With     []Migration `json:"with,omitempty"`
+	Stranded string      `json:"stranded,omitempty"` // why MigrateFrom.Addresses have not followed
 }
 
 // Migration is a move that was made, or could be.

@@ -107,6 +107,20 @@ func DropFloating(addr netip.Addr) error {
 	return nil
 }
 
+// FloatingAddresses returns the addresses that TakeFloating has given to this machine.
+func FloatingAddresses() (floating []netip.Addr, err error) {
+	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses: %w", err)
+	}
+	for _, a := range addrs {
+		if isFloating(a) && a.LinkIndex != loopbackIndex {
+			floating = append(floating, prefixOf(a.IPNet).Addr())
+		}
+	}
+	return floating, nil
+}
+
 // AddressLinks returns the addresses of this machine, and whether the link of each is up and has a carrier.
 func AddressLinks() (map[netip.Addr]bool, error) {
 	links, err := netlink.LinkList()

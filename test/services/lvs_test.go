@@ -29,6 +29,13 @@ func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *harness.Cluste
 	answer = filepath.Join(testkit.Dir(t), "answer")
 	harness.Compile(t, answer, "testdata/answer.c")
 	c = harness.Start(t, 3, append(change, func(o *lab.Options) { o.Share = []string{filepath.Dir(answer)} })...)
+	return c, newOutsider(c), answer
+}
+
+// newOutsider connects the client of startVirtual to a lab.
+func newOutsider(c *harness.Cluster) *outsider {
+	t := c.T
+	t.Helper()
 	status, err := c.Status(c.Context())
 	testkit.Must(t, err)
 	ns, err := vm.NewNetns()
@@ -57,7 +64,7 @@ func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *harness.Cluste
 	testkit.Must(t, err)
 	testkit.Must(t, h.LinkSetMaster(port, bridge))
 	testkit.Must(t, h.LinkSetUp(port))
-	return c, &outsider{Netns: ns, t: t, vip: labVIP}, answer
+	return &outsider{Netns: ns, t: t, vip: labVIP}
 }
 
 // accepts waits until a node takes packets for the virtual address, or does not.

@@ -7,6 +7,7 @@ package jobs
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -28,6 +29,9 @@ type Process struct {
 	Guest      bool    // it has a surrogate on another node
 	ParentAway bool    // its parent is an intermediate surrogate
 
+	UserManager bool // it is systemd --user, or one of its standard daemons
+	SSHSession  bool // it is the part of sshd that serves one connection
+
 	Devpts    uint64   // the device of its /dev/pts, which qualifies the numbers of terminals
 	Shares    []string // names for its pipes, connections, terminals and shared memory
 	Masters   []int32  // the terminals whose masters it has open
@@ -36,14 +40,18 @@ type Process struct {
 	Outputs   []string // the same for its standard output and error
 	Network   bool     // it has a TCP or UDP socket
 	Listens   bool     // one of them waits for clients at a loopback address, or at all addresses
+
+	Addresses []netip.Addr // see api.Job; Shares has them too
 }
 
-// Divide returns the jobs in order of PID. It omits the caller, its ancestors and the readers of its output.
+// Divide returns the jobs in order of PID. It omits the servers of logins, the caller, its ancestors and the readers
+// of its output.
 func Divide(all []Process, params api.SurveyParams) []api.Job {
 	byPID := map[int32]*Process{}
 	for i := range all {
 		byPID[all[i].PID] = &all[i]
 	}
+	omitLoginServers(byPID)
 	owned := map[terminal]bool{}
 	for _, p := range byPID {
 		for _, device := range p.Masters {
@@ -177,6 +185,7 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 		if kind == api.JobMixed && p.Guest && byPID[p.Parent] == nil {
 			job.Callers = append(job.Callers, id.PID(pid))
 		}
+		job.Addresses = append(job.Addresses, p.Addresses...)
 		if job.Network = job.Network || p.Network; p.Away == 0 {
 			job.PIDs = append(job.PIDs, id.PID(pid))
 			continue
@@ -185,6 +194,8 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 		}
 		job.Away[id.PID(pid)] = p.Away
 	}
+	slices.SortFunc(job.Addresses, netip.Addr.Compare)
+	job.Addresses = slices.Compact(job.Addresses)
 	return job
 }
 

@@ -24,6 +24,7 @@ func TestDivide(t *testing.T) {
 	piped := func(p *Process) { p.Shares = []string{"pipe"} }
 	client := func(p *Process) { p.Network = true }
 	guest := func(p *Process) { p.Guest = true }
+	sshSession := func(p *Process) { p.SSHSession, p.Masters = true, []int32{tty} }
 	for _, c := range []struct {
 		name string
 		all  []Process
@@ -49,6 +50,11 @@ func TestDivide(t *testing.T) {
 			process(40, 1, 40, "d", func(p *Process) { p.Network, p.Guest = true, true }),
 			process(2<<15, 1, 50, "of another home", client)},
 			[]string{"free [10 30] map[]", "free [20] map[]", "guests [40] map[]", "free [65536] map[]"}},
+		{"a login by ssh", []Process{process(10, 5, 10, "sshd", sshSession), process(11, 10, 10, "sshd", sshSession),
+			process(12, 11, 12, "bash", onTerminal), process(20, 1, 20, "systemd", func(p *Process) { p.UserManager = true })},
+			[]string{"idle login [12] map[]"}},
+		{"an sshd of a user", []Process{process(10, 1, 10, "sshd", nil), process(11, 10, 11, "sshd", sshSession),
+			process(12, 11, 12, "bash", onTerminal)}, []string{"free [10 11 12] map[]"}},
 		{"the caller", []Process{process(10, 1, 10, "sh", nil),
 			process(99, 10, 10, "ssi", func(p *Process) { p.Outputs = []string{"out"} }),
 			process(12, 10, 10, "tee", func(p *Process) { p.Input = "out" }), process(13, 10, 10, "job", nil)},

@@ -3,7 +3,9 @@ package jobs
 import (
 	"bytes"
 	"fmt"
+	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,9 +22,10 @@ import (
 const ptsMajor = 136
 
 // Read describes a process, except for its ties to other nodes. It returns false if the process has exited.
-func Read(pid int32) (p Process, ok bool) {
+// addresses are those of the node's services.
+func Read(pid int32, addresses []netip.Addr) (p Process, ok bool) {
 	status, err := proc.File(int(pid), "status")
-	if p.Relatives, ok = proc.RelativesOf(pid); !ok || err != nil || p.State == 'Z' {
+	if p.Relatives, ok = proc.LogicalRelativesOf(pid); !ok || err != nil || p.State == 'Z' {
 		return p, false
 	}
 	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
@@ -33,9 +36,10 @@ func Read(pid int32) (p Process, ok bool) {
 	p.Devpts = pts.Dev
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if it has exited
 	for _, fd := range fds {
-		p.readDescriptor(fd)
+		p.readDescriptor(fd, addresses)
 	}
 	p.readMappings()
+	p.readLoginRole()
 	return p, true
 }
 
@@ -51,7 +55,7 @@ func startTime(pid int32) time.Time {
 	return time.Now().Add(time.Duration(ticks-1)*tick - sys.Boottime())
 }
 
-func (p *Process) readDescriptor(fd int) {
+func (p *Process) readDescriptor(fd int, addresses []netip.Addr) {
 	link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.PID, fd)) // empty if it was closed
 	switch number, isSlave := strings.CutPrefix(link, "/dev/pts/"); {
 	case strings.HasPrefix(link, "pipe:"):
@@ -62,7 +66,7 @@ func (p *Process) readDescriptor(fd int) {
 		}
 	case strings.HasPrefix(link, "socket:"):
 		p.Shares = append(p.Shares, link)
-		p.readSocket(fd)
+		p.readSocket(fd, addresses)
 	case link == "/dev/ptmx" || link == "/dev/pts/ptmx":
 		info, _ := proc.File(int(p.PID), "fdinfo/"+strconv.Itoa(fd))
 		p.Masters = append(p.Masters, p.addTerminal(string(proc.Field(info, "tty-index"))))
@@ -90,7 +94,7 @@ func (p *Process) addTerminal(number string) int32 {
 }
 
 // readSocket adds the name of a socket's connection, if the peer may be on this node.
-func (p *Process) readSocket(fd int) {
+func (p *Process) readSocket(fd int, addresses []netip.Addr) {
 	pidfd, err := unix.PidfdOpen(int(p.PID), 0)
 	if err != nil {
 		return
@@ -112,6 +116,11 @@ func (p *Process) readSocket(fd int) {
 			p.Shares = append(p.Shares, fmt.Sprintf("socket:[%d]", d.Peer))
 		}
 	case *unix.SockaddrInet4, *unix.SockaddrInet6:
+		// A local client of a service has its address at both ends, and must not drag the service along.
+		if a := socket.AddrOf(name).Addr().Unmap(); slices.Contains(addresses, a) &&
+			a != socket.AddrOf(peer).Addr().Unmap() && !slices.Contains(p.Addresses, a) {
+			p.Addresses, p.Shares = append(p.Addresses, a), append(p.Shares, a.String())
+		}
 		if p.Network = true; unconnected == nil {
 			a, b := endpoint(name), endpoint(peer)
 			p.Shares = append(p.Shares, min(a, b)+" "+max(a, b))

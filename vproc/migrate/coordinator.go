@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -95,7 +96,7 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 		})
 	}
 	if len(in.With) > 0 || in.Job {
-		all, err := co.MigrateTogether(ctx, call.Peer, in)
+		all, err := co.MigrateTogether(ctx, call.Peer, in, nil)
 		if err != nil {
 			return err
 		}
@@ -112,9 +113,9 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 }
 
 // MigrateTogether serves a request for several processes, and returns the migrations. It skips those that have exited.
-// The processes are a job if one of them is adopted.
-func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer,
-	in api.MigrateProcess) (all []api.Migration, err error) {
+// The processes are a job if one of them is adopted. For addresses, see steer.Departure.Addresses.
+func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.MigrateProcess,
+	addresses []netip.Addr) (all []api.Migration, err error) {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
 	if len(pids) > maxGroupSize {
 		return nil, errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
@@ -123,7 +124,7 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer,
 	in.Job = in.Job || slices.ContainsFunc(pids, co.isAdopted)
 	var g group
 	for _, pid := range pids {
-		m := &source{order: order{MigrateProcess: in, By: by, NoPrecopy: true}}
+		m := &source{order: order{MigrateProcess: in, By: by, NoPrecopy: true, Addresses: addresses}}
 		m.PID, m.With = pid, nil
 		if err := co.check(m); err == nil {
 			g = append(g, m)

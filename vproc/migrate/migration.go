@@ -123,6 +123,7 @@ func (m *source) prepare(eng *Engine) (err error) {
 		return err
 	}
 	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job || m.recalled != 0
+	m.files.Addresses = m.Addresses
 	if m.Call != nil {
 		return nil
 	}

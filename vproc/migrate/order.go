@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"sync"
@@ -41,6 +42,8 @@ type order struct {
 	Filters   int     // number of seccomp filters that is normal in the process space
 	View      uint64  // inode of the process's mount namespace
 	Context   id.Node // the node whose /dev the process gets, or 0 for the target
+
+	Addresses []netip.Addr // see steer.Departure
 
 	ReportCommit bool // the node daemon understands replyCommitting and replyCommitted
 	Direct       bool // rexecd connects to the target

@@ -98,7 +98,7 @@ func (o *Option) volatile() bool {
 	case unix.SOL_IPV6:
 		return name == unix.IPV6_V6ONLY || name == unix.IPV6_UNICAST_HOPS
 	}
-	return o.is(unix.SOL_IP, unix.IP_FREEBIND)
+	return o.is(unix.SOL_IP, unix.IP_FREEBIND) || o.is(unix.SOL_IP, unix.IP_TRANSPARENT)
 }
 
 // SetOptions gives a new socket the result of Options.

@@ -136,16 +136,23 @@ func (s *State) Make(fd int) error {
 		return err
 	}
 	local, remote := s.Names()
-	if s.Bound {
-		if err := unix.Bind(fd, SockaddrOf(local)); err != nil {
-			return fmt.Errorf("bind to %v: %w", local, err)
-		}
-	}
-	if !s.Reachable() {
+	if !s.Reachable() && !s.Bound {
 		return nil
 	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return err
+	}
+	if s.Bound {
+		if err := unix.Bind(fd, SockaddrOf(local)); err != nil {
+			return fmt.Errorf("bind to %v: %w", local, err)
+		}
+		return nil
+	}
+	if s.Detached && remote.Port() != 0 && !local.Addr().Unmap().IsLoopback() {
+		// Its address has not arrived yet, and IPv4 finds no route from a foreign one (ip_route_output_key_hash_rcu).
+		if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_TRANSPARENT, 1); err != nil {
+			return fmt.Errorf("IP_TRANSPARENT: %w", err)
+		}
 	}
 	if !s.WildcardSource().IsValid() {
 		return s.attach(fd, local, remote)

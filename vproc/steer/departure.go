@@ -2,6 +2,7 @@ package steer
 
 import (
 	"fmt"
+	"net/netip"
 	"os"
 	"time"
 
@@ -21,6 +22,9 @@ type Departure struct {
 	// Detach says that the process must not depend on this node afterwards, except for sockets that use the node's own
 	// addresses. It is set before any method is called, and for all members of a group or none.
 	Detach bool
+	// Addresses will follow the process to its target. Its sockets on them, and on all addresses, are detached even
+	// without Detach. The caller keeps this node from resetting their peers.
+	Addresses []netip.Addr
 
 	s          *Steering
 	pid, pidfd int

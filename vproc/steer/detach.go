@@ -26,6 +26,12 @@ func (f flow) detachable() bool {
 	return f.Local.addr().IsLoopback() || f.Local.addr().IsUnspecified()
 }
 
+// detaches reports whether a socket of this node is to be detached.
+func (d *Departure) detaches(f flow) bool {
+	return d.Detach && f.detachable() || slices.Contains(d.Addresses, f.Local.addr()) ||
+		len(d.Addresses) > 0 && f.Local.addr().IsUnspecified()
+}
+
 // checkDetached fails if a socket would lose something without a placeholder. It sets PeerClosed.
 func (l *leaving) checkDetached() error {
 	switch {
@@ -33,7 +39,9 @@ func (l *leaving) checkDetached() error {
 		return errors.New("the socket has joined a multicast group on the node that the process leaves for good")
 	case l.UDP() && sys.Events(l.fd, unix.POLLIN)&unix.POLLIN != 0 && !l.ReadShut:
 		return fmt.Errorf("the socket has unread datagrams; %w", socket.ErrBusy)
-	case l.Connection != nil && socket.ReceivedFin(l.fd):
+	case l.Connecting && !l.flow.Local.addr().IsLoopback(): // the target cannot send its SYN yet
+		return fmt.Errorf("%s is connecting; %w", l.flow, socket.ErrBusy)
+	case l.Connection != nil && l.flow.peerOnOwner() && socket.ReceivedFin(l.fd):
 		peer, err := peerInode(l.flow)
 		l.PeerClosed = peer == 0
 		return err

@@ -18,7 +18,7 @@
 // named unix(7) sockets. With a node of release e6d5524d, a migrating TCP connection takes the place of the link.
 //
 // A process that leaves a node for good takes its loopback and wildcard sockets into the target's own namespace, and
-// gets no new relays; see Departure.Detach.
+// gets no new relays; see Departure.Detach. The same applies to sockets whose address follows the process.
 //
 // Everything survives a crash of the daemon; see Recover.
 //

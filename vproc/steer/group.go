@@ -32,7 +32,7 @@ func CheckGroup(departures ...*Departure) error {
 	for _, d := range departures {
 		for _, l := range d.sockets {
 			var err error
-			if l.taken && l.Detached && l.flow.connection() {
+			if l.taken && l.Detached && l.flow.peerOnOwner() {
 				err = l.checkPeer(group)
 			} else if l.taken && l.mayHaveSiblings() {
 				err = l.checkRivals(inodes)

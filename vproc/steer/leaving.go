@@ -83,7 +83,7 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 			return d.sockets[i], nil
 		}
 	}
-	if state.Bound && (!d.Detach || !l.flow.detachable()) { // no route would follow its listen(2) or connect(2)
+	if state.Bound && !d.detaches(l.flow) { // no route would follow its listen(2) or connect(2)
 		return nil, fmt.Errorf("the socket is not connected, but is bound to a port or address; %w", socket.ErrBusy)
 	} else if !state.Reachable() {
 		return l, nil
@@ -96,7 +96,7 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 	if l.fd, err = dup(fd); err != nil {
 		return nil, err
 	}
-	state.Detached = d.Detach && l.flow.detachable()
+	state.Detached = d.detaches(l.flow)
 	if err := d.s.divert(l, d.uid); err != nil {
 		_ = unix.Close(l.fd)
 		return nil, err

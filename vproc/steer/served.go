@@ -3,8 +3,12 @@ package steer
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/netconf"
 )
 
 // Served describes the files, relays and sockets that would fail for migrated processes if this node were rebooted.
@@ -16,6 +20,7 @@ func (s *Steering) Served(drained bool) (what []string) {
 	}
 	links := s.c.Links != nil && s.c.Links.InUse()
 	virtual, saves := virtualAddresses(), s.savesRoutes()
+	floating, _ := netconf.FloatingAddresses() // the survey reports the error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.files) > 0 {
@@ -26,6 +31,10 @@ func (s *Steering) Served(drained bool) (what []string) {
 	for f, r := range s.routes {
 		if !saves && r.guest == nil && !f.peerOnOwner() && !f.directed(virtual) {
 			unsaved++
+		}
+		if slices.Contains(floating, f.Local.addr()) && !f.peerOnOwner() &&
+			!slices.Contains(what, api.ForwardedServiceSockets) {
+			what = append(what, api.ForwardedServiceSockets)
 		}
 	}
 	if directed > 0 {
