@@ -158,11 +158,17 @@ def unplaced():
 
 
 def signals(limit=1000):
-    """The command counts real-time signals. With a low limit, rexecd has to hold some of them."""
-    command = start(f"""exec prlimit --sigpending={limit} /usr/bin/python3 -Suc 'from _signal import *
+    """The command counts real-time signals. With a low limit, rexecd has to hold some of them.
+
+    It needs its own user ID. The nodes of a lab share a kernel, which would charge the surrogate's pending signals to
+    the same limit, and beyond that Linux merges the signal of kill(2) with the next one (__send_signal_locked).
+    """
+    user = 1000000 + int.from_bytes(os.urandom(2), "little")
+    command = start(f"""exec setpriv --reuid={user} prlimit --sigpending={limit} /usr/bin/python3 -Suc '
+from _signal import *
 pthread_sigmask(SIG_BLOCK, [40, 41]); print(); input(); count = 0
 while sigwait([40, 41]) == 40: print(end="x"); count += 1
-raise SystemExit(7 if count == 4 else 100 + count + 10 * len(sigpending()))'""", stdin=sp.PIPE, stdout=sp.PIPE, user=4242, cwd="/")
+raise SystemExit(7 if count == 4 else 100 + count + 10 * len(sigpending()))'""", stdin=sp.PIPE, stdout=sp.PIPE, cwd="/")
     expect(read(command.stdout.fileno(), 1), b"\n")
     os.kill(command.pid, 40)
     for number in 40, 40, 40, 41:
