@@ -206,5 +206,18 @@ func OpenPtySlave(master, flags int) (int, error) {
 	if e != 0 {
 		return -1, e
 	}
-	return int(fd), nil
+	defer func() { _ = unix.Close(int(fd)) }()
+	// Unlike open(2), the ioctl leaves those two in the status flags of the file, where /proc shows O_CLOEXEC as a
+	// flag of each descriptor (ptm_open_peer in drivers/tty/pty.c).
+	return OpenAgain(int(fd), flags)
+}
+
+// CopyFile returns a copy of a descriptor of another thread.
+func CopyFile(tid, fd int) (int, error) {
+	thread, err := unix.PidfdOpen(tid, unix.O_EXCL) // PIDFD_THREAD
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(thread) }()
+	return unix.PidfdGetfd(thread, fd, 0)
 }

@@ -4,6 +4,7 @@ import ctypes, fcntl, os, select, signal, socket, stat, threading, time, tty
 libc = ctypes.CDLL(None, use_errno=True)
 SYS_GET_ROBUST_LIST, SYS_KCMP, KCMP_FS = 274, 312, 3
 SYS_IO_SETUP, SYS_IO_GETEVENTS, SYS_IO_SUBMIT, IOCB_CMD_POLL = 206, 208, 209, 5
+TIOCGPTPEER = 0x5441
 checks = []
 
 
@@ -155,6 +156,17 @@ def signal_driven_slave():
     master, slave = os.openpty()
     tty.setraw(slave)
     return signal_driven(slave, master)
+
+
+@checks.append
+def close_on_exec():
+    master, slave = os.openpty()
+    peer = fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)  # this stays in the file's flags
+    inherited = [os.dup(slave), os.dup(peer)]
+    for fd in inherited:
+        os.set_inheritable(fd, True)
+    return lambda: ([os.get_inheritable(fd) for fd in (slave, peer, *inherited)] == [False, False, True, True] and
+                    not fcntl.fcntl(slave, fcntl.F_GETFL) & os.O_CLOEXEC)
 
 
 @checks.append

@@ -3,10 +3,12 @@ package image
 import (
 	"cmp"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/inject"
 )
 
 // table is the descriptors of a process, as /proc has them. Its directories are looked up once for all.
@@ -36,6 +38,29 @@ func (t *table) lookAt(fd int) (*openFile, error) {
 	f.File = &File{Descriptors: map[int32]bool{int32(fd): flags&unix.O_CLOEXEC != 0}, Flags: flags &^ unix.O_CLOEXEC,
 		Offset: int64(number(info, "pos", 10))}
 	return f, cmp.Or(err, failed)
+}
+
+// askCloseOnExec corrects File.Descriptors. /proc cannot tell FD_CLOEXEC from an O_CLOEXEC in the status flags of the
+// file (seq_show in fs/proc/fd.c), which TIOCGPTPEER and mq_open(2) leave there.
+func (s *Snapshot) askCloseOnExec(b *inject.Batch) answer {
+	var answers []func()
+	for _, f := range s.open {
+		if f.Passed || f.Kind != kindQueue && f.Kind != kindCommon && !strings.HasPrefix(f.link, "/dev/pts/") {
+			continue
+		}
+		for fd, closes := range f.Descriptors {
+			if closes {
+				flags := b.Call("F_GETFD", unix.SYS_FCNTL, fd, unix.F_GETFD)
+				answers = append(answers, func() { f.Descriptors[fd] = flags.Value&unix.FD_CLOEXEC != 0 })
+			}
+		}
+	}
+	return func() error {
+		for _, record := range answers {
+			record()
+		}
+		return nil
+	}
 }
 
 // info is proc_pid_fdinfo(5), after a newline.
