@@ -131,12 +131,41 @@ func (p *Pty) refill(master, slave int, modes unix.Termios) (err error) {
 	}
 	press(p.Input)
 	err = unix.IoctlSetTermios(slave, unix.TCSETS, &plain) // clearing IXON also restarts the output
-	err = errors.Join(err, typeKeys(slave, keys), writeAll(slave, p.Output))
+	err = errors.Join(err, typeKeys(slave, keys), refillOutput(master, slave, p.Output))
 	if p.OutputStopped {
 		plain.Iflag, plain.Cc[unix.VSTOP] = plain.Iflag|unix.IXON, stop
 		err = errors.Join(err, unix.IoctlSetTermios(slave, unix.TCSETS, &plain), typeKeys(slave, []byte{stop}))
 	}
 	return errors.Join(err, unix.IoctlSetTermios(slave, unix.TCSETS, &modes), setPackets(master, p.Packets))
+}
+
+// refillOutput writes as much as a pseudoterminal can have held, which depends on how its writer has packed the
+// kernel's buffers. Their limit does not apply to small ones that are reused (tty_buffer_alloc in
+// drivers/tty/tty_buffer.c), so the rest goes into those.
+func refillOutput(master, slave int, data []byte) error {
+	const small, large, limit = 256, 1792, 8192 // MIN_TTYB_SIZE, TTY_BUFFER_PAGE, and what always fits
+	// fill writes pieces of a size until there is no room, and returns the rest.
+	fill := func(data []byte, size int) ([]byte, error) {
+		for len(data) > 0 {
+			n, err := unix.Write(slave, data[:min(size, len(data))])
+			if err != nil {
+				return data, err
+			}
+			data = data[n:]
+		}
+		return nil, nil
+	}
+	if len(data) > limit {
+		_, _ = fill(make([]byte, 4*limit), small) // it ends with EAGAIN
+		if err := new(Pty).takeOutput(master); err != nil {
+			return err
+		}
+		data, _ = fill(data, large) // another error will recur
+	}
+	if _, err := fill(data, small); err != nil {
+		return fmt.Errorf("put back the terminal's output: %w", err)
+	}
+	return nil
 }
 
 // typeKeys adds input at once. The kernel would process a write to the master later, with other modes.
