@@ -83,3 +83,21 @@ for node in 2 3 1; do migrate `+option+` $node $pid >/dev/null; where_pid $pid; 
 kill -USR1 $pid; cat /srv/dialog; rm -v made`, "^2\n3\n1\nremoved 'made'\n$")
 	}
 }
+
+// TestTransfersContinue: a blocking write, or a receive with MSG_WAITALL, that a freeze interrupts is completed.
+func TestTransfersContinue(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.Install("transfers.py")
+	c.Script(1, "mkfifo /srv/dialog")
+	for _, freeze := range []string{
+		"migrate --dry-run -j 2 $pid",
+		"for node in 2 3 1; do migrate -j $node $pid; done",
+		"migrate --memory post -j 2 $pid",
+		"ssi checkpoint --job --kill $pid image; onnode 2 ssi restart image </dev/null >>log 2>&1 &\n" +
+			`until [ "$(where_pid $pid 2>&1)" = 2 ]; do sleep 0.05; done`,
+	} {
+		c.Expect(nil, `cd /srv; setsid -f /usr/bin/python3 transfers.py </dev/null >log 2>&1; pid=$(cat dialog)
+{ `+freeze+`; } >/dev/null; kill -USR1 $pid; cat dialog log`, "^ok\n$")
+	}
+}

@@ -3,7 +3,8 @@
 // Seize stops all threads with ptrace(2). Thread.Run makes one thread execute a Batch of calls, using a few
 // instructions temporarily placed at the end of its vDSO. After the call, these instructions restore the thread's
 // registers and signal mask and return to the interrupted code. The tracer can therefore die at any time, leaving only
-// one extra mapping in the process. After Release, interrupted calls continue with their remaining timeout (sleep.go).
+// one extra mapping in the process. After Release, interrupted calls continue with their remaining timeout (sleep.go)
+// or data (transfer.go).
 //
 // Seize stops threads outside of the vDSO's functions if it can, so that the process can change kernels (vdso.go).
 //

@@ -75,10 +75,11 @@ func (r *Registers) timed() bool {
 }
 
 // WaitOn is for an occupied process whose threads were given the Registers and Waited of others, so long ago. Calls
-// with a time limit go on with the rest of that. vdso is where that ends.
+// with a time limit go on with the rest of that, and so do short transfers. vdso is the end of the vDSO.
 func (p *Process) WaitOn(vdso uint64, passed time.Duration) {
 	vdso = cmp.Or(p.vdsoCopy, vdso)
-	p.placeDetour(vdso) // a handler may return there
+	p.placeCode(vdso-detourRoom, detour) // a handler may return there
+	p.placeCode(vdso-restRoom, restCode)
 	for _, t := range p.Threads {
 		r := &t.Registers
 		if r.Call >= 0 && int64(r.AX) == restartBlock { // only the other kernel knew how to go on
@@ -90,16 +91,17 @@ func (p *Process) WaitOn(vdso uint64, passed time.Duration) {
 			}
 		}
 		t.shorten(vdso, passed)
+		t.transferRest(vdso)
 	}
 }
 
-// placeDetour reports whether there is one. It takes the place of padding only.
-func (p *Process) placeDetour(vdso uint64) bool {
-	var there [len(detour)]byte
-	if p.Read(vdso-detourRoom, &there) != nil || string(there[:]) != detour && len(bytes.Trim(there[:], "\x00")) > 0 {
+// placeCode writes instructions to the vDSO, and reports whether they are there. They replace only padding.
+func (p *Process) placeCode(at uint64, code string) bool {
+	there := make([]byte, len(code))
+	if p.Read(at, there) != nil || string(there) != code && len(bytes.Trim(there, "\x00")) > 0 {
 		return false
 	}
-	_, err := p.Memory.WriteAt([]byte(detour), int64(vdso-detourRoom))
+	_, err := p.Memory.WriteAt([]byte(code), int64(at))
 	return err == nil
 }
 
@@ -130,7 +132,7 @@ func (t *Thread) shorten(vdso uint64, passed time.Duration) {
 	if f.Limit, *l.argument = rest, r.SP+32; l.millis {
 		*l.argument = uint64(rest.Nano()+1e6-1) / 1e6
 	}
-	if t.p.placeDetour(vdso) && t.p.Write(r.SP, f) == nil {
+	if t.p.placeCode(vdso-detourRoom, detour) && t.p.Write(r.SP, f) == nil {
 		r.AX = 1<<64 + restartNoHand
 		t.Registers = r
 	}

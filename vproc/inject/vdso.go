@@ -19,7 +19,7 @@ const (
 	linkSize  = 16
 
 	// VdsoRoom is the number of bytes at the end of a vDSO that this package writes to.
-	VdsoRoom = detourRoom
+	VdsoRoom = restRoom
 	// CopyRoom is the part of VdsoRoom that is free in a copy, as its distance from the end. It has 160 bytes.
 	CopyRoom = trampolineSize
 
