@@ -18,7 +18,7 @@ FUZZTIME ?= 20s
 
 # What the tests use beside Go, all from Debian.
 APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux groff-base git make gcc g++ libc6-dev bsdutils \
-	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils python3-lmdb tmux
+	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils python3-lmdb tmux screen
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra dmsetup

@@ -36,3 +36,41 @@ const (
 	SocketOwn   = "own"
 	SocketProxy = "proxy"
 )
+
+// The methods of iod for a listener with a node-local name that leaves its node with a job. They are for root.
+const (
+	MethodSocketCheck  = "ssi.socket.Check"  // Rebinding → nothing; fails if MethodSocketRebind would
+	MethodSocketRebind = "ssi.socket.Rebind" // Rebinding → nothing; after an error the socket may be bound
+	MethodSocketUnlink = "ssi.socket.Unlink" // SocketFile → nothing; on the node that the job has left
+)
+
+// SocketFile is the file of a listener in /run or in a node-local /tmp.
+type SocketFile struct {
+	Path  []byte `json:"path"`
+	Inode uint64 `json:"inode"`
+	// Owners has an entry for each directory below /run or /tmp, and then one for the file.
+	Owners []FileOwner `json:"owners"`
+}
+
+// FileOwner is the owner and the permissions of a file.
+type FileOwner struct {
+	User  uint32 `json:"user"`
+	Group uint32 `json:"group"`
+	Mode  uint32 `json:"mode"`
+}
+
+// Rebinding asks for an unbound socket to listen at the name that it had on another node.
+type Rebinding struct {
+	Name    []byte      `json:"name"` // the result of getsockname(2); "@" precedes an abstract name
+	File    *SocketFile `json:"file"` // nil for an abstract name
+	Type    int         `json:"type"`
+	Backlog int         `json:"backlog"`
+	Server  int         `json:"server"` // the PID of the program
+	// The credentials that clients get by SO_PEERCRED.
+	User   uint32   `json:"user"`
+	Group  uint32   `json:"group"`
+	Groups []uint32 `json:"groups"`
+	// The process that has the socket now, and its descriptor.
+	PID int `json:"pid"`
+	FD  int `json:"fd"`
+}

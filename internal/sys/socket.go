@@ -1,6 +1,7 @@
 package sys
 
 import (
+	"encoding/binary"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,22 @@ func Getsockopt(fd, level, name int, into []byte) (int, error) {
 		return 0, e
 	}
 	return int(n), nil
+}
+
+// UnixPath returns the bytes of sun_path in the name of a Unix socket, or in that of its peer. Package unix cuts off
+// an abstract name at its second zero byte. The result is empty if there is no such name.
+func UnixPath(fd int, peer bool) []byte {
+	const familySize = 2
+	var address [unix.SizeofSockaddrUnix]byte
+	call, size := uintptr(unix.SYS_GETSOCKNAME), uint32(len(address))
+	if peer {
+		call = unix.SYS_GETPEERNAME
+	}
+	_, _, e := unix.RawSyscall(call, uintptr(fd), uintptr(unsafe.Pointer(&address)), uintptr(unsafe.Pointer(&size)))
+	if e != 0 || size < familySize || binary.NativeEndian.Uint16(address[:]) != unix.AF_UNIX {
+		return nil
+	}
+	return address[familySize:min(int(size), len(address))]
 }
 
 // Disconnect dissolves the association of a socket: AF_UNSPEC of connect(2).

@@ -27,9 +27,21 @@ func Listens(fd int) bool {
 
 // Names is those of a socket of unix(7) and of its peer.
 func Names(fd int) (own, peer string) {
-	a, _ := unix.Getsockname(fd) // else it has none
-	b, _ := unix.Getpeername(fd)
-	return NameOf(a), NameOf(b)
+	return nameIn(sys.UnixPath(fd, false)), nameIn(sys.UnixPath(fd, true))
+}
+
+// nameIn returns the name in a sun_path. An abstract name may contain zero bytes.
+func nameIn(sunPath []byte) string {
+	if len(sunPath) > 0 && sunPath[0] == 0 {
+		return "@" + string(sunPath[1:])
+	}
+	name, _, _ := strings.Cut(string(sunPath), "\x00")
+	return name
+}
+
+// ConnectAbstract is connect(2) to an abstract name; see BindAbstract.
+func ConnectAbstract(fd int, name string) error {
+	return syscall.Connect(fd, &syscall.SockaddrUnix{Name: name})
 }
 
 // Abstract reports whether a name is.

@@ -17,7 +17,7 @@ import (
 // adopt binds a listener that has followed its process. Of two sockets of one file the kernel finds the newer
 // (unix_find_socket_byinode), so it has the place of the proxy meanwhile: no other is made, and callers wait.
 func (s *sockets) adopt(ctx context.Context, a special.Adoption) (none struct{}, err error) {
-	fd, err := socketOf(a.PID, a.FD)
+	fd, err := sys.CopyFile(a.PID, a.FD)
 	if err != nil {
 		return none, fmt.Errorf("the socket of %s: %w", a.Name, err)
 	}

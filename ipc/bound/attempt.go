@@ -24,7 +24,7 @@ type thread struct {
 
 // unconnected reports whether the thread is known to have its socket, and not to have connected it yet.
 func (t thread) unconnected() bool {
-	fd, err := socketOf(t.TID, t.FD)
+	fd, err := sys.CopyFile(t.TID, t.FD)
 	if err != nil {
 		return false
 	}

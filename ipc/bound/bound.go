@@ -269,7 +269,7 @@ func callerOf(u special.Use) (c caller, err error) {
 	if c.who, err = proc.IdentityOf(u.TID); err != nil {
 		return c, err
 	}
-	fd, err := socketOf(u.TID, u.Arg)
+	fd, err := sys.CopyFile(u.TID, u.Arg)
 	if c.kind, c.unknown = unix.SOCK_STREAM, err != nil; c.unknown {
 		return c, nil
 	}
@@ -286,14 +286,4 @@ func callerOf(u special.Use) (c caller, err error) {
 		c.blocks, c.patience = flags&unix.O_NONBLOCK == 0, time.Duration(limit.Nano())
 	}
 	return c, nil
-}
-
-// socketOf is a copy of a descriptor of a thread.
-func socketOf(tid, fd int) (int, error) {
-	thread, err := unix.PidfdOpen(tid, unix.O_EXCL) // PIDFD_THREAD
-	if err != nil {
-		return -1, err
-	}
-	defer func() { _ = unix.Close(thread) }()
-	return unix.PidfdGetfd(thread, fd, 0)
 }

@@ -14,6 +14,7 @@
 //	proxy.go     a running proxy
 //	files.go     proxies bound to a path
 //	calls.go     bind(2), which displaces a proxy and publishes an abstract name
+//	rebind.go    listeners that arrive or leave with a job
 //	owners.go    finding the process that listens on a socket
 //
 // # Goroutines and locks

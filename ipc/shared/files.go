@@ -154,18 +154,33 @@ func (t tops) vacant(o *Offer) (stale bool, err error) {
 // bind binds a socket to an offer's path, with the owners and modes that this has at home. It returns the directory
 // and the file.
 func (t tops) bind(fd int, o *Offer) (dir int, file unix.Stat_t, err error) {
+	if dir, err = t.prepare(o); err != nil {
+		return -1, file, err
+	}
+	base := path.Base(string(o.Name))
+	if err = bindIn(fd, dir, base, o.Owner); err == nil {
+		err = unix.Fstatat(dir, base, &file, unix.AT_SYMLINK_NOFOLLOW)
+	}
+	if err != nil {
+		_ = unix.Close(dir)
+		return -1, file, err
+	}
+	return dir, file, nil
+}
+
+// prepare creates the missing directories of an offer's path, and removes a stale file. It returns the last directory.
+func (t tops) prepare(o *Offer) (dir int, err error) {
 	top, rest := split(string(o.Name))
 	steps := strings.Split(rest, "/")
-	base := steps[len(steps)-1]
 	if !fs.ValidPath(rest) || len(o.Directories) != len(steps)-1 {
-		return -1, file, unix.EINVAL
+		return -1, unix.EINVAL
 	}
 	stale, err := t.vacant(o)
 	if err != nil {
-		return -1, file, err
+		return -1, err
 	}
 	if dir, err = t.open("/" + top); err != nil {
-		return -1, file, err
+		return -1, err
 	}
 	err = sys.OnThread(func() error {
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {
@@ -179,25 +194,52 @@ func (t tops) bind(fd int, o *Offer) (dir int, file unix.Stat_t, err error) {
 			_ = unix.Close(dir)
 			dir = next
 		}
-		if err := errors.Join(become(o.Owner), unix.Fchdir(dir)); err != nil {
+		if err := become(o.Owner); err != nil {
 			return err
 		}
 		if stale {
-			_ = unix.Unlinkat(dir, base, 0) // else bind fails
+			_ = unix.Unlinkat(dir, steps[len(steps)-1], 0) // else bind fails
+		}
+		return nil
+	})
+	if err != nil {
+		_ = unix.Close(dir)
+		return -1, err
+	}
+	return dir, nil
+}
+
+// checkBind fails if prepare would find an obstacle. The offer is valid.
+func (t tops) checkBind(o *Offer) error {
+	top, rest := split(string(o.Name))
+	if t[top] == nil {
+		return fmt.Errorf("this node has no node-local /%s", top)
+	}
+	name, steps := "/"+top, strings.Split(rest, "/")
+	for i, owner := range o.Directories {
+		name += "/" + steps[i]
+		if st, err := t.stat(name); err == nil && !admits(&st, owner) {
+			return fmt.Errorf("directory %s: %w", name, errOtherOwner)
+		}
+	}
+	_, err := t.vacant(o)
+	return err
+}
+
+// bindIn binds a socket to a name in a directory.
+func bindIn(fd, dir int, base string, o *Owner) error {
+	return sys.OnThread(func() error {
+		if err := unix.Unshare(unix.CLONE_FS); err != nil {
+			return err
+		}
+		if err := errors.Join(become(o), unix.Fchdir(dir)); err != nil {
+			return err
 		}
 		if strings.HasPrefix(base, "@") {
-			return unix.Bind(fd, &unix.SockaddrUnix{Name: "./" + base})
+			base = "./" + base
 		}
 		return unix.Bind(fd, &unix.SockaddrUnix{Name: base})
 	})
-	if err == nil {
-		err = unix.Fstatat(dir, base, &file, unix.AT_SYMLINK_NOFOLLOW)
-	}
-	if err != nil {
-		_ = unix.Close(dir)
-		return -1, file, err
-	}
-	return dir, file, nil
 }
 
 // become has this thread make files of an owner, so that none is changed by its name afterwards.
@@ -206,8 +248,15 @@ func become(o *Owner) error {
 	return sys.Assume(sys.Identity{EUID: o.GetUser(), EGID: o.GetGroup(), Caps: overrule})
 }
 
-// enter opens a directory, and makes it if it is missing. One that is there must have the same owner as at home, or
-// be open to all: nobody gets a file into a directory that is another user's here.
+var errOtherOwner = errors.New("the path has a different owner on this node")
+
+// admits reports whether an existing directory has the same owner as at home, or is open to all. Nobody gets a file
+// into a directory that is another user's here.
+func admits(dir *unix.Stat_t, o *Owner) bool {
+	return dir.Uid == o.GetUser() || dir.Mode&0o003 == 0o003
+}
+
+// enter opens a directory, and makes it if it is missing.
 func enter(parent int, name string, o *Owner) (int, error) {
 	if err := become(o); err != nil {
 		return -1, err
@@ -221,9 +270,9 @@ func enter(parent int, name string, o *Owner) (int, error) {
 	if made {
 		_ = unix.Fchmod(dir, o.GetMode()) // for S_ISGID, which mkdir(2) does not take
 	}
-	if unix.Fstat(dir, &st) != nil || st.Uid != o.GetUser() && st.Mode&0o003 != 0o003 {
+	if unix.Fstat(dir, &st) != nil || !admits(&st, o) {
 		_ = unix.Close(dir)
-		return -1, errors.New("the path has a different owner on this node")
+		return -1, errOtherOwner
 	}
 	return dir, nil
 }

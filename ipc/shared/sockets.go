@@ -93,6 +93,9 @@ func New(h *iod.Host, links *relay.Relay, inView func(func() error) error) (iod.
 	h.Calls.Handle(nrBind, s.bind)
 	h.Transport.Handle(methodExchange, ics.Unary(s.exchange))
 	h.API.Handle(methodHere, api.Limited(true, api.Answers(s.here)))
+	h.API.Handle(api.MethodSocketCheck, api.Limited(true, api.Answers(s.checkRebind)))
+	h.API.Handle(api.MethodSocketRebind, api.Limited(true, api.Answers(s.rebind)))
+	h.API.Handle(api.MethodSocketUnlink, api.Limited(true, api.Answers(s.unlink)))
 	return iod.Part{Name: "shared sockets", Run: s.run, Status: s.status}, nil
 }
 

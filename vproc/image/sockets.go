@@ -67,7 +67,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
 	switch sharer := s.sharer(f); {
 	case s.keeper == nil:
-		return fmt.Errorf("the socket is bound to %s, a name local to this node", name)
+		return fmt.Errorf("the socket is bound to %s, and a named socket cannot be saved", name)
 	case sharer != 0:
 		return sharedWith(sharer)
 	case f.carries():

@@ -97,7 +97,7 @@ func (f *forwarder) addProxy(sender string) (int, error) {
 		unix.Bind(fd, &unix.SockaddrUnix{Name: alias}) != nil {
 		_ = unix.Bind(fd, &unix.SockaddrUnix{}) // the kernel chooses one
 	}
-	if err := cmp.Or(roomForMessages(fd), unix.Connect(fd, f.address())); err != nil {
+	if err := cmp.Or(roomForMessages(fd), f.dial(fd)); err != nil {
 		_ = unix.Close(fd)
 		return -1, err
 	}

@@ -49,7 +49,12 @@ func (s *Steering) follow(f *forwarder) {
 		s.warnLost(f.save())
 		_ = unix.Close(fd)
 	}()
-	if f.findHidden(fd) {
+	if f.rebinds() {
+		if err := s.rebind(f, fd); err != nil {
+			s.c.Log.Warn("a socket could not follow its job", "op", "steer", "name", string(f.Name), "err", err)
+		}
+		return
+	} else if f.findHidden(fd) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, adoptTime)
@@ -91,7 +96,10 @@ func (f *forwarder) findHidden(fd int) bool {
 
 // leaveHome has the clients of this node ask the others for a listener, which is shut down after drainTime.
 func (s *Steering) leaveHome(l *left) {
-	if l.file == "" || l.draining != nil {
+	if l.stored.Named.rebinds() {
+		s.freeName(l)
+		return
+	} else if l.file == "" || l.draining != nil {
 		return
 	}
 	s.mu.Lock()

@@ -290,7 +290,7 @@ func (f *forwarder) connect(of *Substitute) (err error) {
 		if f.client, err = f.socket(); err != nil {
 			return err
 		}
-		if !usock.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
+		if !usock.Abstract(string(of.PeerName)) || f.file < 0 && !f.followed { // else it would take the name here
 			name(f.client, of.PeerName)
 		}
 		if err := f.save(); err != nil {
@@ -303,7 +303,7 @@ func (f *forwarder) connect(of *Substitute) (err error) {
 		if f.followed { // its file has let the peer in, by groups that are not known here
 			_ = unix.Setfsuid(0) // which tells of no error
 		}
-		return unix.Connect(f.client, f.address())
+		return f.dial(f.client)
 	})
 }
 

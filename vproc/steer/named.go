@@ -18,8 +18,8 @@ import (
 
 // A socket of unix(7) that others find by its name stays with the daemon of that node. The process gets a substitute
 // of the same name that nobody finds but a forwarder. Between the two is a channel: a relay of messages whose near
-// ends are the daemons' own. What it carries is in listener.go and datagrams.go. For a listener on CFS that lasts only
-// a moment: see follow.go.
+// ends are the daemons' own. What it carries is in listener.go and datagrams.go. For a listener on CFS or in a job
+// that lasts only a moment: see follow.go and rebind.go.
 
 // lookTime is how often a forwarder looks whether its substitute is still open: the kernel does not tell.
 const lookTime = 100 * time.Millisecond
@@ -115,6 +115,10 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	}
 	if onCFS && named.Type != unix.SOCK_DGRAM {
 		named.Follows = listeningOf(fd)
+	} else if d.Detach && named.Type != unix.SOCK_DGRAM {
+		if named.Follows, err = rebindingOf(fd, d.pid, named); err != nil {
+			return nil, err
+		}
 	}
 	channel, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -150,9 +154,12 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 		}
 		return err
 	}
-	if usock.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM {
+	switch {
+	case named.rebinds():
+		err = cmp.Or(a.s.checkRebind(named), open())
+	case usock.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM:
 		err = sys.Apart(sys.Credentials{}, open)
-	} else {
+	default:
 		err = open()
 	}
 	if err == nil {
@@ -191,7 +198,7 @@ func (f *forwarder) hide(fd int) (err error) {
 	return err
 }
 
-// socket makes one beside the substitute, which can connect to address.
+// socket makes one beside the substitute, which can connect to that.
 func (f *forwarder) socket() (int, error) {
 	fd, err := usock.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -200,11 +207,12 @@ func (f *forwarder) socket() (int, error) {
 	return fd, nil
 }
 
-func (f *forwarder) address() unix.Sockaddr {
+// dial connects a result of socket to the substitute.
+func (f *forwarder) dial(fd int) error {
 	if f.file >= 0 {
-		return &unix.SockaddrUnix{Name: fmt.Sprint("/proc/self/fd/", f.file)}
+		return unix.Connect(fd, &unix.SockaddrUnix{Name: fmt.Sprint("/proc/self/fd/", f.file)})
 	}
-	return &unix.SockaddrUnix{Name: string(f.Name)}
+	return usock.ConnectAbstract(fd, string(f.Name))
 }
 
 // What a forwarder is to do next.

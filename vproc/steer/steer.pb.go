@@ -228,13 +228,14 @@ func (x *Named) GetLinked() bool {
 	return false
 }
 
-// Listening is a listener on CFS.
+// Listening is a listener that follows its process: one on CFS, or one with a node-local name in a job.
 type Listening struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          string                 `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`  // a special.File
 	User          uint32                 `protobuf:"varint,2,opt,name=user,proto3" json:"user,omitempty"` // of who has called listen(2)
 	Group         uint32                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
 	Groups        []uint32               `protobuf:"varint,4,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Rebinding     []byte                 `protobuf:"bytes,5,opt,name=rebinding,proto3" json:"rebinding,omitempty"` // an api.Rebinding as JSON, instead of file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +294,13 @@ func (x *Listening) GetGroup() uint32 {
 func (x *Listening) GetGroups() []uint32 {
 	if x != nil {
 		return x.Groups
+	}
+	return nil
+}
+
+func (x *Listening) GetRebinding() []byte {
+	if x != nil {
+		return x.Rebinding
 	}
 	return nil
 }
@@ -986,12 +994,13 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
 	"\aanswers\x18\a \x03(\fR\aanswers\x12.\n" +
 	"\afollows\x18\b \x01(\v2\x14.ssi.steer.ListeningR\afollows\x12\x16\n" +
-	"\x06linked\x18\t \x01(\bR\x06linked\"a\n" +
+	"\x06linked\x18\t \x01(\bR\x06linked\"\x7f\n" +
 	"\tListening\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\rR\x04user\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\rR\x05group\x12\x16\n" +
-	"\x06groups\x18\x04 \x03(\rR\x06groups\"b\n" +
+	"\x06groups\x18\x04 \x03(\rR\x06groups\x12\x1c\n" +
+	"\trebinding\x18\x05 \x01(\fR\trebinding\"b\n" +
 	"\x06Served\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
