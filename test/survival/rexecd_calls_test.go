@@ -19,16 +19,33 @@ import (
 func TestRexecdKilledInCalls(t *testing.T) {
 	testkit.Rotate(t)
 	t.Parallel()
-	const program = "/usr/bin/python3 -B /srv/commandcrashes.py"
+	c := harness.StartOneRoot(t, 3, "crashpoints.py", "commandcrashes.py", "sysv.py")
+	runCrashes(t, c, "commandcrashes.py", "commandcrashes.py driver", "'"+os.Getenv("SSI_TEST_CASES")+"'")
+}
+
+// TestSocketNamesSurviveRexecd kills rexecd on either node while a job with node-local socket names migrates. Wherever
+// the job runs afterwards, its clients must find it there.
+func TestSocketNamesSurviveRexecd(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3, "crashpoints.py", "localsockets.py")
+	c.Script(1, `cd /srv; mkfifo -m 666 dialog
+setsid -f /usr/bin/python3 localsockets.py serve </dev/null >/dev/null 2>&1; cat dialog >pid`)
+	runCrashes(t, c, "crashpoints.py", "localsockets.py crash", "")
+}
+
+// runCrashes starts a killer on each of three nodes, and runs a driver with a seed, a number of random crashes and
+// further arguments. Both are Python programs in /srv.
+func runCrashes(t *testing.T, c *harness.Cluster, killer, driver, arguments string) {
+	const python = "/usr/bin/python3 -B /srv/"
 	seed := cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32()))
 	rounds := cmp.Or(os.Getenv("SSI_TEST_CRASHES"), fmt.Sprint(harness.Rounds(0, 30)))
 	t.Logf("SSI_TEST_SEED=%s", seed)
-	c := harness.StartOneRoot(t, 3, "crashpoints.py", "commandcrashes.py", "sysv.py")
 	for _, n := range harness.FirstNodes(3) {
-		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s killer %d </dev/null >/dev/null 2>&1", program, n))
+		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s killer %d </dev/null >/dev/null 2>&1", python+killer, n))
 		c.WaitConsoleOutput(n, "ss -Htln", ":7301")
 	}
-	c.StartJob(1, "job", fmt.Sprintf("%s driver %s %s '%s'", program, seed, rounds, os.Getenv("SSI_TEST_CASES")))
+	c.StartJob(1, "job", fmt.Sprintf("%s %s %s %s", python+driver, seed, rounds, arguments))
 	var out string
 	defer func() { t.Log(out) }()
 	for !strings.Contains(out, "\nstatus ") {
@@ -36,7 +53,7 @@ func TestRexecdKilledInCalls(t *testing.T) {
 			fmt.Sprintf("while [ $(wc -c </run/job) -le %d ]; do sleep 0.5; done; cat /run/job", len(out)))
 	}
 	if !regexp.MustCompile(`survived [1-9]\d* crashes\nstatus 0`).MatchString(out) {
-		t.Error("a command did not survive")
+		t.Error("a process did not survive")
 	}
 }
 

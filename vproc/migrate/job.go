@@ -135,8 +135,9 @@ func (j *job) newSource(c *image.Child) *source {
 	m := &source{order: like.order, daemon: like.daemon, recalled: j.recalled}
 	m.Job = c.Pid != j.recalled
 	m.PID, m.Guest, m.Context = id.PID(c.Pid), id.PID(c.Pid).Home() != j.eng.c.Node, 0
-	m.Inode, _ = inodeOf(m.PID)  // fails only if the process has exited
-	_, _ = rand.Read(m.Token[:]) // never fails
+	m.Inode, _ = inodeOf(m.PID) // fails only if the process has exited
+	m.Token = j.orders[0].Token
+	_, _ = rand.Read(m.Token[requestTokenSize:]) // never fails
 	return m
 }
 

@@ -109,9 +109,13 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 	if direct {
 		defer context.AfterFunc(ctx, func() { _, _ = daemon.Write([]byte{cancelOrder}) })()
 	}
+	var committing []id.PID // the members of a job
 	for in := (protocol.FrameReader{R: daemon}); ; {
 		switch k, data, err := in.Next(); {
 		case err != nil:
+			for _, pid := range committing { // the next rexecd may complete the commit, so they must not seem dead
+				co.c.Places.EndCommit(pid)
+			}
 			return errno.New(errno.Unknown, "", co.c.Node, "rexecd exited during the migration: %w", err)
 		case k == replyDone && m.Job:
 			return json.Unmarshal(data, &m.members)
@@ -130,7 +134,9 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 			co.c.Places.Away(pid, m.To)
 			co.c.WatchSurrogate(pid)
 		case k == replyCommitting:
-			defer co.beginCommit(g, data)()
+			committing = make([]id.PID, len(data)/4)
+			wire.Decode(data, committing)
+			defer co.beginCommit(g, committing)()
 			_, _ = daemon.Write([]byte{commitAck}) // the next read reports any error
 		case k == replyCommitted && len(data) == 4:
 			co.c.Places.EndCommit(id.PID(binary.BigEndian.Uint32(data)))
@@ -145,17 +151,15 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 }
 
 // beginCommit waits until no signal is on its way to the processes. A user can stop the helper that sends one, so the
-// wait is limited. members is the payload of replyCommitting. end must be called after the migration.
-func (co *Coordinator) beginCommit(g group, members []byte) (end func()) {
+// wait is limited. members are those of a job. end must be called after the migration.
+func (co *Coordinator) beginCommit(g group, members []id.PID) (end func()) {
 	ctx, cancel := context.WithTimeout(co.lifetime, protocol.GraceTimeout)
 	defer cancel()
 	var pids []id.PID
 	for _, m := range g {
 		pids = append(pids, m.PID)
 	}
-	found := make([]id.PID, len(members)/4)
-	wire.Decode(members, found)
-	found = slices.DeleteFunc(found, func(pid id.PID) bool { return g.has(int32(pid)) })
+	found := slices.DeleteFunc(slices.Clone(members), func(pid id.PID) bool { return g.has(int32(pid)) })
 	for _, pid := range found {
 		co.c.Places.BeginDeparture(pid)
 	}

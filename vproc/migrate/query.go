@@ -98,8 +98,14 @@ func (co *Coordinator) settleFailure(ctx context.Context, m *source) {
 	f.settled, f.aborted = true, aborted
 }
 
+// requestTokenSize is the length of the prefix that the tokens of a job's members have in common with that of its
+// request. The node daemon knows only the latter.
+const requestTokenSize = protocol.TokenSize / 2
+
 func (co *Coordinator) wasAborted(token [protocol.TokenSize]byte) bool {
-	return co.findFailure(func(f *failure) bool { return f.aborted && f.Token == token }) != nil
+	return co.findFailure(func(f *failure) bool {
+		return f.aborted && bytes.HasPrefix(token[:], f.Token[:requestTokenSize])
+	}) != nil
 }
 
 func (co *Coordinator) findFailure(match func(*failure) bool) *failure {

@@ -101,10 +101,14 @@ func (t *target) noteSealed(p *inject.Process) {
 // nil.
 func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target {
 	s := m.Target
-	return &target{Arrival: cmp.Or(sockets, eng.steering.Arrive(0)), engine: eng, pid: m.Process.Caller,
+	t := &target{Arrival: cmp.Or(sockets, eng.steering.Arrive(0)), engine: eng, pid: m.Process.Caller,
 		atHome: s.Request != nil, query: s.Query, record: m.record, stored: m.storedMigration,
 		kept: descriptors(m.files[:min(len(m.files), 1+s.Held.Count())]...),
 		cmd:  eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
+	if t.cmd != nil && !t.atHome {
+		t.cmd.SetArriving(true)
+	}
+	return t
 }
 
 // finish completes or aborts an interrupted migration to this node, and then serves the process.
@@ -116,7 +120,9 @@ func (t *target) finish(m *interrupted) {
 		if replacing && !surrogate.Is(int(t.pid)) { // it has no caller that would connect
 			t.cmd.Decide(true)
 		}
-		err = t.complete(m)
+		if err = t.complete(m); !t.atHome {
+			t.cmd.SetArriving(false)
+		}
 	}
 	t.engine.log.Info("finished an interrupted migration to this node", "op", "migrate", "pid", t.pid, "err", err)
 	if err == nil {

@@ -139,7 +139,12 @@ func (t *Table) InTransit(pid id.PID) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return pid.Home() != t.self &&
-		(t.arriving[pid] && !t.here[pid] || t.leaving[pid] != nil || t.departed[pid].recent())
+		(t.unpublished(pid) || t.leaving[pid] != nil || t.departed[pid].recent())
+}
+
+// unpublished reports whether a process is arriving, and requests cannot reach it yet. The caller holds mu.
+func (t *Table) unpublished(pid id.PID) bool {
+	return t.arriving[pid] && (!t.here[pid] || t.standIns[pid])
 }
 
 // outdated reports whether a guest has left, but rexecd has not reported its end here yet. The caller holds mu.
@@ -192,7 +197,7 @@ func (t *Table) moves(group id.PID) (m Moves) {
 		}
 	}
 	for pid := range t.arriving {
-		if !t.here[pid] {
+		if t.unpublished(pid) {
 			add(pid, 0)
 		}
 	}

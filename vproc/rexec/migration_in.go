@@ -44,10 +44,12 @@ func (in *incoming) Err() error { return in.failure }
 
 func (in *incoming) CallerConnected() bool { return in.resumed.Load() }
 
+func (in *incoming) SetArriving(is bool) { in.runner.nodeLink.setArriving(in.identity.PID, is) }
+
 func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
 	runner, pid := in.runner, in.identity.PID
-	runner.nodeLink.setArriving(pid, true)
-	defer runner.nodeLink.setArriving(pid, false)
+	in.SetArriving(true)
+	defer in.SetArriving(false)
 	if in.family = familyOf(dump); in.req.InNewTree() {
 		in.family = standin.Family{Job: true}
 	}
