@@ -248,8 +248,11 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 		return nil, err
 	}
 	defer meanwhile(env, fmt.Sprintf("process %d is migrating to node %d", req.PID, req.To))()
-	if from != status.Self {
+	source, _ := status.Find(from)
+	if from != status.Self && source.State != api.Shutdown {
 		return migrateFrom(ctx, env, from, req, pids)
+	} else if from != status.Self && os.Geteuid() != 0 {
+		return nil, fmt.Errorf("process %d is on node %d, which is drained; log in there, or ask root", pids[0], from)
 	}
 	c, err := env.Dial(ctx)
 	if err != nil {
@@ -258,8 +261,12 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 	defer func() { _ = c.Close() }()
 	var m api.Migrated
 	req.PID, req.With = pids[0], pids[1:]
+	method, params := api.ProcessMigrate, any(req)
+	if from != status.Self { // a drained node runs no commands for others
+		method, params = api.MethodMigrateFrom, api.MigrateFrom{Node: from, MigrateProcess: req}
+	}
 	// as long as its memory takes: the daemon ends a move that stands still
-	if err = c.Call(ctx, api.ProcessMigrate, req, &m); err != nil || m.PID == 0 {
+	if err = c.Call(ctx, method, params, &m); err != nil || m.PID == 0 {
 		return m.With, err
 	}
 	return []api.Migration{m.Migration}, nil

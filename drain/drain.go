@@ -85,7 +85,9 @@ type pass struct {
 	attempts map[id.PID]int     // by api.Job.PID
 	failures map[id.PID]error   // likewise
 	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
-	network  id.Node            // has the jobs with sockets, which may expect each other at 127.0.0.1
+
+	waiting []api.Job           // the servers of the last survey that have not moved
+	servers map[id.Node]id.Node // where the servers of each home node are; nil before findServers
 
 	lastTarget id.Node          // of the last job that has moved
 	objects    map[string]error // the outcomes of moveObjects, by name
@@ -137,7 +139,7 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 			return nil, err
 		}
 		tried := false
-		for _, job := range survey.Jobs {
+		for _, job := range p.serversFirst(survey.Jobs) {
 			tried = p.try(ctx, job) || tried
 		}
 		if p.DryRun {
@@ -292,20 +294,25 @@ func (p *pass) recall(ctx context.Context, job api.Job, n id.Node, pids []id.PID
 
 // toAny migrates a job to the first node that takes it, and otherwise returns the first error. first may be 0.
 func (p *pass) toAny(ctx context.Context, job api.Job, adopt bool, first id.Node) (failed error) {
-	if job.Network {
-		first = cmp.Or(first, p.network)
+	var required id.Node
+	if adopt {
+		if required, failed = p.serverNode(ctx, job); failed != nil {
+			return failed
+		}
 	}
-	targets, err := p.targets(ctx, first)
+	targets, err := p.targets(ctx, cmp.Or(required, first))
 	if err != nil {
 		return err
+	} else if targets[0] == required && !p.separate && !job.Server {
+		targets = targets[:1]
 	}
 	for _, to := range targets {
 		err := p.migrate(ctx, job, p.node, to, job.PIDs, adopt)
 		if err == nil {
 			p.lastTarget = to
 		}
-		if err == nil && job.Network {
-			p.network = cmp.Or(p.network, to)
+		if err == nil && adopt && job.Server {
+			p.serverMoved(job, to)
 		}
 		if err == nil || errno.Is(err, errno.Unknown) { // the job may be anywhere now
 			return err

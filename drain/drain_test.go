@@ -19,6 +19,7 @@ type fakeCluster struct {
 	status api.ClusterStatus
 	hosts  map[id.PID]id.Node
 	pinned id.PID
+	server id.PID
 	away   id.PID // has a surrogate on its home node
 	events []string
 }
@@ -48,7 +49,8 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 			if pid == c.away && pid.Home() == p.Node {
 				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Away: map[id.PID]id.Node{pid: host}})
 			} else if host == p.Node {
-				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}})
+				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid},
+					Server: pid == c.server})
 			}
 		}
 	case api.MigrateFrom:
@@ -141,5 +143,36 @@ func TestGatheredJobGoesBack(t *testing.T) {
 		testkit.Must(t, err)
 		testkit.Equal(t, "empty", result.Empty(), true)
 		testkit.Equal(t, "its host", c.hosts[jobOf3], host)
+	}
+}
+
+// TestJobsStayWithTheirServer: any job may connect to a server of its node at 127.0.0.1, now or later.
+func TestJobsStayWithTheirServer(t *testing.T) {
+	const client, server = jobOf3, jobOf3 + 1
+	for _, test := range []struct {
+		name           string
+		serverAt       id.Node
+		pinned         id.PID
+		force          bool
+		wantServer     id.Node
+		wantClient     id.Node
+		wantInRemnants string
+	}{
+		{"both move", 3, 0, false, 1, 1, ""},
+		{"the server has left earlier", 2, 0, false, 2, 2, ""},
+		{"the server cannot move", 3, server, false, 3, 3, "may be a client of job 98312"},
+		{"forced", 3, server, true, 3, 1, "it is pinned"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newFakeCluster()
+			c.hosts, c.server, c.pinned = map[id.PID]id.Node{client: 3, server: test.serverAt}, server, test.pinned
+			result, err := (&Drainer{Call: c.call, Moved: func(Move) {}, Force: test.force}).Drain(t.Context(), 3)
+			testkit.Must(t, err)
+			testkit.Equal(t, test.name, c.hosts, map[id.PID]id.Node{client: test.wantClient, server: test.wantServer})
+			if text := strings.Join(result.Describe(3), "\n"); !strings.Contains(text, test.wantInRemnants) ||
+				result.Empty() != (test.wantInRemnants == "") {
+				t.Errorf("%s: the result is %q", test.name, text)
+			}
+		})
 	}
 }

@@ -42,9 +42,9 @@ type Job struct {
 	Name string  `json:"name"`
 	UID  uint32  `json:"uid"`
 
-	PIDs    []id.PID           `json:"pids,omitempty"`    // the members that run on the node
-	Away    map[id.PID]id.Node `json:"away,omitempty"`    // those that have only a surrogate there
-	Network bool               `json:"network,omitempty"` // it has TCP or UDP sockets, or its user has a server
+	PIDs   []id.PID           `json:"pids,omitempty"`   // the members that run on the node
+	Away   map[id.PID]id.Node `json:"away,omitempty"`   // those that have only a surrogate there
+	Server bool               `json:"server,omitempty"` // it listens at a loopback or wildcard address
 
 	Callers  []id.PID `json:"callers,omitempty"`   // of JobMixed: the members with a caller and no parent in it
 	TempFile string   `json:"temp_file,omitempty"` // a node-local temporary file that it may need

@@ -83,15 +83,9 @@ func Divide(all []Process, params api.SurveyParams) []api.Job {
 	if !params.Separate {
 		groups = joinLoopback(groups)
 	}
-	servers := map[uint32]bool{} // by UID
-	for _, p := range byPID {
-		servers[p.UID] = servers[p.UID] || p.Listens
-	}
 	var jobs []api.Job
 	for _, m := range groups {
-		job := describe(m, kindOf(m))
-		job.Network = job.Network || servers[job.UID]
-		jobs = append(jobs, job)
+		jobs = append(jobs, describe(m, kindOf(m)))
 	}
 	for _, m := range logins {
 		kind := api.JobLogin
@@ -186,7 +180,7 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 			job.Callers = append(job.Callers, id.PID(pid))
 		}
 		job.Addresses = append(job.Addresses, p.Addresses...)
-		if job.Network = job.Network || p.Network; p.Away == 0 {
+		if job.Server = job.Server || p.Listens; p.Away == 0 {
 			job.PIDs = append(job.PIDs, id.PID(pid))
 			continue
 		} else if job.Away == nil {

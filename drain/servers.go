@@ -1,0 +1,68 @@
+package drain
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+)
+
+// Any job may connect to a server of its home node at 127.0.0.1. On another node it would find none, or a different
+// one. So the servers move first, and the other jobs of that home go only to their node.
+
+// serversFirst orders the jobs of a survey, and records the servers that have yet to move.
+func (p *pass) serversFirst(jobs []api.Job) []api.Job {
+	servers := slices.DeleteFunc(slices.Clone(jobs), func(job api.Job) bool { return !isServer(job) })
+	p.waiting = slices.Clone(servers)
+	return append(servers, slices.DeleteFunc(slices.Clone(jobs), isServer)...)
+}
+
+func isServer(job api.Job) bool {
+	return job.Server && (job.Kind == api.JobFree || job.Kind == api.JobLogin)
+}
+
+// serverNode returns the node to which a free job must go, or 0 if it may go to any. It fails if the job must wait for
+// a server, unless the jobs are separated by force.
+func (p *pass) serverNode(ctx context.Context, job api.Job) (id.Node, error) {
+	home := job.PID.Home()
+	i := slices.IndexFunc(p.waiting, func(server api.Job) bool { return server.PID.Home() == home })
+	if i >= 0 && !job.Server && !p.separate {
+		return 0, fmt.Errorf("it may be a client of job %d, which listens on this node and has not moved",
+			p.waiting[i].PID)
+	}
+	if p.servers == nil {
+		if err := p.findServers(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return p.servers[home], nil
+}
+
+// findServers records the servers that are on other nodes, as after an earlier drain that has failed.
+func (p *pass) findServers(ctx context.Context) error {
+	var status api.ClusterStatus
+	if err := p.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
+		return err
+	}
+	p.servers = map[id.Node]id.Node{}
+	for _, host := range status.Nodes {
+		if host.Node == p.node || host.State != api.Up || host.Role == api.RoleWitness {
+			continue
+		}
+		survey, _ := p.survey(ctx, host.Node) // a node that cannot answer cannot adopt a job either
+		for _, job := range survey.Jobs {
+			if home := job.PID.Home(); isServer(job) && (p.servers[home] == 0 || host.Node == home) {
+				p.servers[home] = host.Node
+			}
+		}
+	}
+	return nil
+}
+
+// serverMoved records the node that has adopted a server.
+func (p *pass) serverMoved(job api.Job, to id.Node) {
+	p.waiting = slices.DeleteFunc(p.waiting, func(server api.Job) bool { return server.PID == job.PID })
+	p.servers[job.PID.Home()] = to
+}

@@ -1,0 +1,64 @@
+package migrate_test
+
+import (
+	"os"
+	"testing"
+
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// TestJobTakesSocketNames: the listeners of a job get their node-local names on its new node, and free them on the old
+// one. Another server at such a name prevents the migration, and a file that a dead one has left does not.
+func TestJobTakesSocketNames(t *testing.T) {
+	t.Parallel()
+	program, err := os.ReadFile("testdata/localsockets.py")
+	testkit.Must(t, err)
+	c := harness.StartCFS(t, 3)
+	c.Script(1, "cat >/srv/localsockets.py <<'END'\n"+string(program)+"END")
+	const ask = "/usr/bin/python3 /srv/localsockets.py ask"
+	c.Expect(nil, `cd /srv; mkfifo -m 666 dialog
+setsid -f /usr/bin/python3 localsockets.py serve </dev/null >/dev/null 2>&1; cat dialog >pid; `+ask, "^asked\n$")
+
+	c.Expect(nil, `migrate --dry-run -j 2 $(cat /srv/pid) >/dev/null; onnode 2 test ! -e /run/app && `+ask, "^asked\n$")
+	c.Expect(nil, `for node in 2 1 2; do migrate -j $node $(cat /srv/pid) >/dev/null; onnode $node `+ask+`; done`,
+		"^(asked\n){3}$")
+	c.WaitMatch(1, "ls -A /run/app/user | wc -l", `^0\n$`)
+	c.WaitMatch(3, "ssi socket ls", `@abstract.*\s2\s`)
+
+	c.StartJob(3, "rival", `install -d -o 4242 -g 4242 -m 750 /run/app/user
+exec setpriv --reuid 4242 /usr/bin/python3 -Suc 'import signal, socket
+s = socket.socket(socket.AF_UNIX); s.bind("/run/app/user/plain"); s.listen(); print("ready"); signal.pause()' rival`)
+	c.WaitOutput(3, "cat /run/rival", "ready")
+	c.ExpectStatus(nil, "migrate -j 3 $(cat /srv/pid)", 1, "^$", "/run/app/user/plain.*already exists")
+	c.Must(3, "pkill", "-u", "4242", "-f", " rival$")
+	c.WaitOutput(3, "cat /run/rival", "status")
+	c.Expect(nil, "ssi drain 2 >/dev/null; migrate -j 3 $(cat /srv/pid) >/dev/null; onnode 3 "+ask, "^asked\n$")
+}
+
+// TestClientStaysWithServer: a job that connects to 127.0.0.1 now and then must not reach another node's server. Root
+// can then migrate the jobs from another node.
+func TestClientStaysWithServer(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	for _, n := range harness.FirstNodes(2) {
+		c.StartJob(n, "server", "exec /usr/bin/python3 -um http.server -b 127.0.0.1 -d /srv")
+		c.WaitOutput(n, "cat /run/server", "Serving HTTP")
+	}
+	c.Script(2, `setsid -f sh -c 'echo $$ >/srv/pid; exec setpriv --reuid 4242 sleep 9030' </dev/null >/dev/null 2>&1`)
+	c.WaitProcesses(2, "sleep 9030", 1)
+	c.ExpectStatus(nil, "ssi drain 2", 1, `"sleep"\) depends on node 2: it may be a client of job`, "would be lost")
+	c.Expect(nil, "p=$(cat /srv/pid); where_pid $p; migrate -j 1 $p >/dev/null; where_pid $p", "^2\n1\n$")
+}
+
+// TestScreenIsDrained: screen has its socket in /run, and can be used on the node that has adopted it.
+func TestScreenIsDrained(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	const screen = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/ SHELL=/bin/bash screen "
+	c.Script(2, "cd /srv; mkfifo -m 666 dialog; install -d -m 1777 /run/screen; "+screen+"-dmS work </dev/null")
+	const say = screen + `-S work -X stuff 'n=x\$n; echo \$n >/srv/dialog\n' && cat /srv/dialog`
+	c.WaitOutput(2, screen+"-ls", "Detached")
+	c.Expect(nil, "onnode 2 "+say+"; ssi drain 2 >/dev/null; "+say+"; ssi undrain 2 >/dev/null; onnode 2 "+say,
+		"^x\nxx\nxxx\n$")
+}
