@@ -345,14 +345,21 @@ var errAborted = errors.New("the source aborted the migration")
 // reportReady tells the source that it may commit.
 func (t *target) reportReady() {
 	_, _ = t.stream.Write(protocol.Frame(frameReady)) // the frame may arrive despite an error
-	t.ready.Store(true)
+	if t.ready.Store(true); t.dump != nil {
+		t.cutOff = make(chan struct{})
+	}
 	t.listening.Go(t.listen)
 }
 
+// firstQueryPause precedes the first CommitQuery for a member of a job whose stream is lost.
+const firstQueryPause = 50 * time.Millisecond
+
 // awaitDecision returns nil when the source has committed. A timeout never decides this.
 func (t *target) awaitDecision() error {
-	for {
+	for pause, cutOff := protocol.QueryInterval, t.cutOff; ; {
 		select {
+		case <-cutOff: // a job has no surrogate that would connect, and requests for it are waiting
+			pause, cutOff = firstQueryPause, nil
 		case committed := <-t.cmd.Decision():
 			if !committed {
 				return errAborted
@@ -364,8 +371,9 @@ func (t *target) awaitDecision() error {
 				return nil
 			}
 			return t.cmd.Err()
-		case <-time.After(protocol.QueryInterval):
+		case <-time.After(pause):
 			t.sendQuery()
+			pause = min(pause+pause/2, protocol.QueryInterval)
 		}
 	}
 }

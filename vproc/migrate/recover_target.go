@@ -22,6 +22,7 @@ import (
 // record also holds the image, the Held files and, while the surrogate is being replaced, the standard streams.
 type storedTarget struct {
 	Query         CommitQuery
+	Job           bool           // the process is a member of a job
 	Set           []byte         // see image.Process
 	Members       []int32        // see image.Process
 	Notifications [][]byte       // see image.Process
@@ -43,7 +44,7 @@ func (t *target) beginRecord(dump *image.Process) bool {
 	}
 	t.record = t.engine.shelf.NewRecord()
 	t.stored = storedMigration{Process: protocol.Session{Caller: t.pid, Inode: inode},
-		Target: &storedTarget{Query: t.query, Set: dump.Set, Members: dump.Members,
+		Target: &storedTarget{Query: t.query, Job: t.dump != nil, Set: dump.Set, Members: dump.Members,
 			Notifications: dump.Notifications()}}
 	return true
 }
@@ -107,6 +108,10 @@ func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target
 		cmd:  eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
 	if t.cmd != nil && !t.atHome {
 		t.cmd.SetArriving(true)
+	}
+	if s.Job {
+		t.cutOff = make(chan struct{})
+		close(t.cutOff)
 	}
 	return t
 }

@@ -37,6 +37,7 @@ type target struct {
 	predecessors   []*target      // the earlier members of group
 	finished       chan struct{}  // closed when the process runs or never will
 	decided        chan struct{}  // on the home node, closed when the caller has connected
+	cutOff         chan struct{}  // for a member of a job, closed when the stream is lost
 	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
@@ -219,7 +220,9 @@ func (t *target) listen() {
 			if runs && t.query.Guest { // the requester may next ask the home node where the process is
 				poll.Until(t.engine.ctx, protocol.GraceTimeout, t.cmd.CallerConnected)
 			}
-			_ = t.stream.Close()
+			if _ = t.stream.Close(); t.cutOff != nil {
+				close(t.cutOff)
+			}
 			return
 		case k == frameAbort:
 			t.cmd.Decide(false)
