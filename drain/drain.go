@@ -428,7 +428,7 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 // returnJobs migrates the adopted jobs of a home node there, and returns those that have failed.
 func (p *pass) returnJobs(ctx context.Context, jobs []api.Job, home id.Node) (failed []api.Job) {
 	for _, job := range jobs {
-		if job.Kind != api.JobFree || job.PID.Home() != home || len(job.PIDs) == 0 {
+		if job.Kind != api.JobFree || job.Home() != home || len(job.PIDs) == 0 {
 			continue
 		}
 		if err := p.migrate(ctx, job, p.node, home, job.PIDs, true); err != nil {

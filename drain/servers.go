@@ -26,8 +26,8 @@ func isServer(job api.Job) bool {
 // serverNode returns the node to which a free job must go, or 0 if it may go to any. It fails if the job must wait for
 // a server, unless the jobs are separated by force.
 func (p *pass) serverNode(ctx context.Context, job api.Job) (id.Node, error) {
-	home := job.PID.Home()
-	i := slices.IndexFunc(p.waiting, func(server api.Job) bool { return server.PID.Home() == home })
+	home := job.Home()
+	i := slices.IndexFunc(p.waiting, func(server api.Job) bool { return server.Home() == home })
 	if i >= 0 && !job.Server && !p.separate {
 		return 0, fmt.Errorf("it may be a client of job %d, which listens on this node and has not moved",
 			p.waiting[i].PID)
@@ -53,7 +53,7 @@ func (p *pass) findServers(ctx context.Context) error {
 		}
 		survey, _ := p.survey(ctx, host.Node) // a node that cannot answer cannot adopt a job either
 		for _, job := range survey.Jobs {
-			if home := job.PID.Home(); isServer(job) && (p.servers[home] == 0 || host.Node == home) {
+			if home := job.Home(); isServer(job) && (p.servers[home] == 0 || host.Node == home) {
 				p.servers[home] = host.Node
 			}
 		}
@@ -64,5 +64,5 @@ func (p *pass) findServers(ctx context.Context) error {
 // serverMoved records the node that has adopted a server.
 func (p *pass) serverMoved(job api.Job, to id.Node) {
 	p.waiting = slices.DeleteFunc(p.waiting, func(server api.Job) bool { return server.PID == job.PID })
-	p.servers[job.PID.Home()] = to
+	p.servers[job.Home()] = to
 }

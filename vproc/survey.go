@@ -22,6 +22,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/vproc/image"
 	"ssi/vproc/jobs"
 	"ssi/vproc/procfs"
 	"ssi/vproc/surrogate"
@@ -181,6 +182,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 		if isSurrogate {
 			p.Away = s.locations.Elsewhere(pid)
 		}
+		p.Origin = image.Origin(int(pid))
 		p.Guest = s.locations.Here(pid) && !s.rexec.Adopted(pid)
 		p.ParentAway = id.PID(p.Parent).Home() != s.cluster.Self() && surrogate.Is(int(p.Parent))
 		all, found = append(all, p), append(found, proc.Children(p.PID)...)

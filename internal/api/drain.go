@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/netip"
 
 	"ssi/internal/id"
@@ -42,6 +43,9 @@ type Job struct {
 	Name string  `json:"name"`
 	UID  uint32  `json:"uid"`
 
+	// Origin is the home node of that process, or of the adopted process that has started it. It may be 0; see Home.
+	Origin id.Node `json:"origin,omitempty"`
+
 	PIDs   []id.PID           `json:"pids,omitempty"`   // the members that run on the node
 	Away   map[id.PID]id.Node `json:"away,omitempty"`   // those that have only a surrogate there
 	Server bool               `json:"server,omitempty"` // it listens at a loopback or wildcard address
@@ -51,6 +55,9 @@ type Job struct {
 
 	Addresses []netip.Addr `json:"addresses,omitempty"` // those of the node's services on which it has sockets
 }
+
+// Home returns the node to which an undrain returns the job.
+func (j Job) Home() id.Node { return cmp.Or(j.Origin, j.PID.Home()) }
 
 // JobKind says how a job is tied to its node.
 type JobKind string

@@ -51,6 +51,24 @@ func TestClientStaysWithServer(t *testing.T) {
 	c.Expect(nil, "p=$(cat /srv/pid); where_pid $p; migrate -j 1 $p >/dev/null; where_pid $p", "^2\n1\n$")
 }
 
+// TestDaemonFollowsItsJob: a daemon that an adopted job starts has a PID of the host, but belongs to the job's home.
+func TestDaemonFollowsItsJob(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.Script(2, `cd /srv; mkfifo ask answer; setsid -f sh -c 'while read -r l <ask; do eval "$l" >answer; done' \
+		</dev/null >/dev/null 2>&1`)
+	const server = "/usr/bin/python3 -um http.server -b 127.0.0.1"
+	c.Script(1, `ssi drain 2; cd /srv
+		echo 'setsid -f sh -c "echo \$\$ >pid; exec `+server+`" >log 2>&1' >ask; cat answer`)
+	c.WaitOutput(1, "cat /srv/log", "Serving HTTP")
+	c.Script(1, "setsid -f sh -c 'echo $$ >/srv/own; exec sleep 9031' </dev/null >/dev/null 2>&1")
+	c.WaitProcesses(1, "sleep 9031", 1)
+	const check = `cd /srv; where_pid $(cat pid); where_pid $(cat own)
+		echo 'bash -c ": </dev/tcp/127.0.0.1/8000"; echo $?' >ask; cat answer`
+	c.Expect(nil, "ssi undrain 2 >/dev/null; "+check, "^2\n1\n0\n$")
+	c.Expect(nil, "ssi undrain 1 >/dev/null; "+check, "^2\n1\n0\n$")
+}
+
 // TestScreenIsDrained: screen has its socket in /run, and can be used on the node that has adopted it.
 func TestScreenIsDrained(t *testing.T) {
 	t.Parallel()

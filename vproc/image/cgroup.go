@@ -41,8 +41,14 @@ func cgroupsHere() cgroups { return cgroups(os.Getenv(keeper.CgroupEnv)) }
 
 func (c cgroups) root() string { return filepath.Dir(filepath.Dir(string(c))) }
 
-// of is the directory of that of a process, or "".
+// of returns the directory of a process's cgroup without its origin, or "".
 func (c cgroups) of(pid int) string {
+	dir, _ := c.splitOrigin(c.path(pid))
+	return dir
+}
+
+// path returns the directory of a process's cgroup, or "".
+func (c cgroups) path(pid int) string {
 	text, _ := proc.File(pid, "cgroup")
 	_, path, is := strings.Cut("\n"+string(text), "\n0::")
 	if !is || c == "" {
@@ -81,6 +87,9 @@ func amount(limit string) float64 {
 func (s *Snapshot) takeControls() {
 	c := cgroupsHere()
 	dir := c.of(s.p.PID)
+	if s.InJob() {
+		s.Origin = uint32(Origin(s.p.PID))
+	}
 	limits := c.limits(dir)
 	if s.keeper == nil && !s.InJob() || len(limits) == 0 { // a single process is restarted in its parent's cgroup
 		return
@@ -142,7 +151,7 @@ func (c cgroups) enter(pid int, limits map[string]string, prefix string) error {
 	earlier, _ := filepath.Glob(filepath.Join(string(c), prefix+"*"))
 	for _, dir := range earlier {
 		if made, err := os.Stat(dir); err == nil && time.Since(made.ModTime()) > entryTime {
-			_ = os.Remove(dir)
+			removeIfEmpty(dir)
 		}
 	}
 	dir := filepath.Join(string(c), prefix+name)

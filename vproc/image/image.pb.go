@@ -123,6 +123,7 @@ type Process struct {
 	FutureLocks      uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                // from version 5 on: flags of mlockall(2)
 	RemovedDirectory uint32                 `protobuf:"varint,76,opt,name=removed_directory,json=removedDirectory,proto3" json:"removed_directory,omitempty"` // from version 5 on: the inode of its working directory, if that has been removed
 	Template         *Template              `protobuf:"bytes,90,opt,name=template,proto3" json:"template,omitempty"`                                          // see template.go
+	Origin           uint32                 `protobuf:"varint,110,opt,name=origin,proto3" json:"origin,omitempty"`                                            // only in a job: see origin.go
 	DirectoryNumber  uint64                 `protobuf:"varint,91,opt,name=directory_number,json=directoryNumber,proto3" json:"directory_number,omitempty"`    // the inode number of its working directory, if that is on CFS
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -478,6 +479,13 @@ func (x *Process) GetTemplate() *Template {
 		return x.Template
 	}
 	return nil
+}
+
+func (x *Process) GetOrigin() uint32 {
+	if x != nil {
+		return x.Origin
+	}
+	return 0
 }
 
 func (x *Process) GetDirectoryNumber() uint64 {
@@ -1659,7 +1667,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xc8\x0f\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xe0\x0f\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1711,7 +1719,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\akeyring\x18J \x01(\x0e2\x12.ssi.image.KeyringR\akeyring\x12!\n" +
 	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12+\n" +
 	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x12/\n" +
-	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x12)\n" +
+	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x12\x16\n" +
+	"\x06origin\x18n \x01(\rR\x06origin\x12)\n" +
 	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +

@@ -25,6 +25,7 @@ type Process struct {
 
 	Started time.Time // on this node, or slightly earlier
 
+	Origin     id.Node // see api.Job
 	Away       id.Node // where it runs, if this is its surrogate
 	Guest      bool    // it has a surrogate on another node
 	ParentAway bool    // its parent is an intermediate surrogate
@@ -107,7 +108,7 @@ func joinLoopback(groups [][]*Process) (joined [][]*Process) {
 			joined = append(joined, m)
 			continue
 		}
-		home := describe(m, api.JobFree).PID.Home()
+		home := describe(m, api.JobFree).Home()
 		byHome[home] = append(byHome[home], m)
 	}
 	for _, parts := range byHome {
@@ -174,7 +175,7 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 	for _, pid := range slices.Sorted(maps.Keys(byPID)) {
 		p := byPID[pid]
 		if job.PID == 0 && byPID[p.Parent] == nil {
-			job.PID, job.Name, job.UID = id.PID(pid), p.Name, p.UID
+			job.PID, job.Name, job.UID, job.Origin = id.PID(pid), p.Name, p.UID, p.Origin
 		}
 		if kind == api.JobMixed && p.Guest && byPID[p.Parent] == nil {
 			job.Callers = append(job.Callers, id.PID(pid))

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -115,13 +116,13 @@ func idsOf(pid int32) (ids []id.PID) {
 
 // leaveGuests keeps an orphan and its descendants alive if this node is declared dead. It omits those that still have
 // a caller, or that only represent a process.
-func (at *adoptedTable) leaveGuests(pid int32) {
-	if err := image.LeaveGuests(int(pid)); err != nil {
+func (at *adoptedTable) leaveGuests(pid int32, origin id.Node) {
+	if err := cmp.Or(image.LeaveGuests(int(pid)), image.SetOrigin(int(pid), origin)); err != nil {
 		at.log.Debug("cannot move an adopted process to another cgroup", "op", "adoption", "pid", pid, "err", err)
 	}
 	for _, child := range proc.Children(pid) {
 		if at.isHome(child) && !at.hasCaller(child) {
-			at.leaveGuests(child)
+			at.leaveGuests(child, origin)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/vproc/image"
 	"ssi/vproc/migrate"
 	"ssi/vproc/rexec/lifecycle"
 	"ssi/vproc/rexec/persist"
@@ -71,8 +72,8 @@ func (r *commandRunner) recoverCommands(keep *keeper.Client, migrations *migrate
 	for _, p := range orphans {
 		r.procs.restoreOrphan(p)
 		r.adopted.adopt(p, p.session)
-		r.adopted.leaveGuests(p.pid) // release e6d5524d does not
-		_ = p.pidfd.Close()          // as in command.serve
+		r.adopted.leaveGuests(p.pid, image.Origin(int(p.pid))) // release e6d5524d does not
+		_ = p.pidfd.Close()                                    // as in command.serve
 	}
 	for _, unclaimed := range locks {
 		r.releaseAfterHangup(unclaimed)

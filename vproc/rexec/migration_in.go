@@ -320,7 +320,7 @@ func (c *command) orphaned() bool {
 		session = ""
 	}
 	c.runner.adopted.adopt(c.p, session)
-	c.runner.adopted.leaveGuests(c.p.pid)
+	c.runner.adopted.leaveGuests(c.p.pid, image.Origin(int(c.p.pid)))
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}
