@@ -39,6 +39,7 @@ func saveJob(ctx context.Context, env *Env, req api.CheckpointJob, path string) 
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	client := checkpoint.NewClient(conn)
+	defer client.Finish()
 	if err := whole.Create(path, 0o600, func(f *os.File) error { return client.Receive(f) }); err != nil {
 		return err
 	}

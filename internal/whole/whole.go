@@ -25,10 +25,12 @@ func Write(path string, mode fs.FileMode, b []byte) error {
 	return nil
 }
 
-// Create puts a file at path that write fills; its error is returned as it is.
+// Create puts a file at path that write fills. Errors name path instead of the temporary file.
 func Create(path string, mode fs.FileMode, write func(*os.File) error) error {
 	f, err := os.CreateTemp(filepath.Dir(path), ".tmp-*")
-	if err != nil {
+	if failure, ok := errors.AsType[*fs.PathError](err); ok {
+		return &fs.PathError{Op: "create", Path: path, Err: failure.Err}
+	} else if err != nil {
 		return err
 	}
 	if err = write(f); err == nil {
@@ -42,6 +44,9 @@ func Create(path string, mode fs.FileMode, write func(*os.File) error) error {
 	}
 	if err != nil {
 		_ = os.Remove(f.Name())
+		if failure, ok := errors.AsType[*fs.PathError](err); ok && failure.Path == f.Name() {
+			failure.Path = path
+		}
 		return err
 	}
 	return SyncDir(filepath.Dir(path))

@@ -74,6 +74,18 @@ run ssi restart img; ask b; grep -c "POSIX.* $(pgrep -P $pid) " /proc/locks; end
 	restartOnTerminal(c)
 }
 
+// TestCheckpointCanBeRepeated: a checkpoint is over when its command exits, even if it has failed.
+func TestCheckpointCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 1)
+	c.Expect(nil, harness.DialogPrelude+`cd $(mktemp -d); mkdir full; mount -t tmpfs -o size=4k full full
+run /usr/bin/python3 -Suc 'import sys, threading, signal
+for _ in range(20): threading.Thread(target=signal.pause, daemon=True).start()
+for line in sys.stdin: print(line, end="")'; ask a
+for i in 1 2; do for to in none/img full/img img; do ssi checkpoint -j $P $to 2>&1; done; done; ask b; end`,
+		`^a\n(.*none/img: no such file or directory\n.*full/img: no space left on device\n){2}b\nstatus 0\n$`)
+}
+
 // TestCheckpointOfLostNode: a job is restarted while its home node is down, and then migrates.
 func TestCheckpointOfLostNode(t *testing.T) {
 	t.Parallel()

@@ -8,10 +8,13 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/resume"
+	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/rexec/protocol"
 )
@@ -20,18 +23,23 @@ import (
 // any frame of rexecd.
 //
 // To save a job, rexecd sends FrameData and FrameComplete. The command answers FrameStored, and rexecd FrameDone.
+// After FrameAbandoned, the job continues.
 //
 // To restart one, the command sends a byte with its standard streams, and then the file without frames. rexecd sends
 // FrameRunning, and later FrameExited or FrameLeft.
 const (
-	FrameData     = protocol.KindStdout
-	FrameComplete = protocol.KindStdinEOF
-	FrameStored   = protocol.KindContinue
-	FrameDone     = protocol.KindContinued
-	FrameRunning  = protocol.KindPlaced // a Running
-	FrameExited   = protocol.KindExit   // the wait status of the main process (4 bytes)
-	FrameLeft     = protocol.KindGone   // the job has migrated
+	FrameData      = protocol.KindStdout
+	FrameComplete  = protocol.KindStdinEOF
+	FrameStored    = protocol.KindContinue
+	FrameAbandoned = protocol.KindError
+	FrameDone      = protocol.KindContinued
+	FrameRunning   = protocol.KindPlaced // a Running
+	FrameExited    = protocol.KindExit   // the wait status of the main process (4 bytes)
+	FrameLeft      = protocol.KindGone   // the job has migrated
 )
+
+// finishTimeout limits Client.Finish. After it, only an immediate repetition may be refused.
+const finishTimeout = 5 * time.Second
 
 // Running identifies a restarted job.
 type Running struct {
@@ -79,6 +87,27 @@ func (c *Client) Stored() error {
 	_, _ = c.conn.Write(protocol.Frame(FrameStored)) // the read reports any error
 	_, _, err := c.next(FrameDone)
 	return err
+}
+
+// Finish ends a checkpoint, whether or not it has succeeded. It waits until the daemons have released the job, so that
+// the job can be saved or migrated again at once. They then close the connection.
+func (c *Client) Finish() {
+	conn, ok := c.conn.(interface {
+		syscall.Conn
+		CloseRead() error
+	})
+	if !ok {
+		return
+	}
+	// rexecd fails in its next write or read. A shutdown of both directions would set POLLHUP at once.
+	_ = conn.CloseRead()
+	_, _ = c.conn.Write(protocol.Frame(FrameAbandoned))
+	_ = sys.Control(conn, func(fd int) (err error) {
+		for err = unix.EINTR; errors.Is(err, unix.EINTR); {
+			_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd)}}, int(finishTimeout.Milliseconds()))
+		}
+		return err
+	})
 }
 
 // Restart restarts an image with these standard streams.
