@@ -41,6 +41,10 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 	}
 	for _, takes := range []string{
 		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + mapped + `; os.close(f)`,
+		// The mapping has the open file through which a child has taken a lock.
+		`r, w = os.pipe()` + mapped + `; parent = os.getpid()
+os.fork() or (c.prctl(1, 9), ` + ofd + `, os.write(w, b"."), os.getppid() == parent and c.pause(), os._exit(0))
+os.read(r, 1); os.close(f); os.close(r); os.close(w)`,
 		`fcntl.flock(f, fcntl.LOCK_EX); parent = os.getpid()
 os.fork() or (c.prctl(1, 9), os.getppid() == parent and c.pause(), os._exit(0))`,
 	} {

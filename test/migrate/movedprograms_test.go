@@ -68,3 +68,33 @@ run java -XX:-UsePerfData -Xmx128m S.java`,
 		c.Expect(nil, roam+"cd /srv; HOST="+lab.Addr(1)+"; "+server+"\n"+get, "^all served\nstatus (0|143)\n$")
 	}
 }
+
+// walWorkers starts three processes that count in one SQLite database in WAL mode, until there is a file named stop.
+const walWorkers = `import os, sqlite3, time
+def connect(): return sqlite3.connect("db", timeout=60, isolation_level=None)
+db = connect(); db.executescript("pragma journal_mode=wal; create table t(n); insert into t values(0)"); db.close()
+for me in range(3):
+    if not os.fork():
+        db, n = connect(), 0
+        while not os.path.exists("stop"):
+            db.execute("update t set n = n + 1"); n += 1
+            if n == 1: print(os.getpid(), file=open(f"ready{me}", "w"), flush=True)
+            time.sleep(0.02)
+        print(n, file=open(f"count{me}", "w"), flush=True); os._exit(0)
+statuses = [os.wait()[1] for _ in range(3)]
+total = sum(int(open(f"count{me}").read()) for me in range(3))
+print(statuses, connect().execute("select *, (select n from t) - ? from pragma_integrity_check", [total]).fetchall())`
+
+// TestSharedWALDatabase: processes that share a database in WAL mode migrate alone and as a job, and lose no update.
+func TestSharedWALDatabase(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.Script(2, "cd /srv; cat >workers.py <<'END'\n"+walWorkers+`
+END
+setsid -f /usr/bin/python3 workers.py </dev/null >result 2>&1`)
+	c.WaitOutput(1, "cat /srv/ready* | wc -l", "3")
+	c.Expect(nil, `cd /srv; p=$(cat ready0)
+for move in "migrate 1 $p" "migrate 2 $p" "ssi drain 2" "ssi undrain 2"; do $move >log || cat log; where_pid $p; done
+: >stop`, "^1\n2\n1\n2\n$")
+	c.WaitOutput(1, "cat /srv/result", "[0, 0, 0] [('ok', 0)]")
+}
