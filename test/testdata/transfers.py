@@ -13,7 +13,7 @@ def blocked(call):
     result = []
     thread = threading.Thread(target=lambda: result.append(call()))
     thread.start()
-    while open(f"/proc/self/task/{thread.native_id}/syscall").read().split()[0] not in ("1", "44", "45"):
+    while open(f"/proc/self/task/{thread.native_id}/syscall").read().split()[0] not in ("1", "20", "44", "45", "46"):
         time.sleep(0.01)
     return lambda: thread.join() or result[0], thread
 
@@ -38,6 +38,20 @@ def pipe():
 def unix():
     a, b = socket.socketpair()
     return writing(a.detach(), lambda: b.send(DATA))
+
+
+def parts(*ends):
+    return [DATA[start:end] for start, end in zip((0,) + ends, ends + (len(DATA),))]
+
+
+def vector():
+    r, w = os.pipe()
+    return writing(r, lambda: os.writev(w, parts(*range(100), 70000, 70000, 1 << 20)))
+
+
+def message():
+    a, b = socket.socketpair()
+    return writing(a.detach(), lambda: b.sendmsg(parts(5, 1 << 20)))
 
 
 def terminal():
@@ -74,7 +88,7 @@ def report(*words):
 
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 signal.signal(signal.SIGUSR2, lambda *_: None)
-checks = {case.__name__: case() for case in (pipe, unix, terminal, waitall, closed, interrupted)}
+checks = {case.__name__: case() for case in (pipe, unix, vector, message, terminal, waitall, closed, interrupted)}
 report(os.getpid())
 signal.sigwait([signal.SIGUSR1])
 report(*[name for name, check in checks.items() if not check()] or ["ok"])

@@ -16,7 +16,7 @@ const (
 	restRoom = detourRoom + 16 // from its start to the end of the vDSO
 
 	// restDepth is the size of a restFrame and of the red zone above it, in bytes.
-	restDepth = 32 + 128
+	restDepth = 32 + redZone
 	// maxTransfer is the most bytes that one call transfers: MAX_RW_COUNT in include/linux/fs.h.
 	maxTransfer = 0x7ffff000
 )
@@ -52,12 +52,13 @@ func (p *Process) streams(fd int) bool {
 // rest fails, the program gets the count so far, as it would have. vdso is the end of the vDSO.
 func (t *Thread) transferRest(vdso uint64) {
 	r := t.Registers
-	if !r.short() || !t.p.streams(int(int32(r.DI))) {
-		return
-	}
 	f := restFrame{Done: r.AX, SI: r.SI, DX: r.DX, IP: r.IP}
 	r.IP, r.SP, r.AX = vdso-restRoom+callSize, r.SP-restDepth, 1<<64+restartNoHand
-	r.SI, r.DX = r.SI+f.Done, min(r.DX, maxTransfer)-f.Done
+	if t.Registers.short() && t.p.streams(int(int32(r.DI))) {
+		r.SI, r.DX = r.SI+f.Done, min(r.DX, maxTransfer)-f.Done
+	} else if !t.aimAtRestOfVector(&r) {
+		return
+	}
 	if t.p.placeCode(vdso-restRoom, restCode) && t.p.Write(r.SP, f) == nil {
 		t.Registers = r
 	}
