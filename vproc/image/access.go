@@ -17,8 +17,11 @@ func (r *Restorer) checkAccess() error {
 	return r.mayOpen(r.root, r.found)
 }
 
-// CheckAccess fails if a restart with SavedJob.CheckAccess would refuse the process now.
+// CheckAccess fails if a restart by its owner, with SavedJob.CheckAccess, would refuse the process now.
 func (s *Snapshot) CheckAccess() error {
+	if err := s.checkOneUser(); err != nil {
+		return err
+	}
 	root, err := unix.Open(s.path("root"), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err

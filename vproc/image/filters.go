@@ -142,7 +142,7 @@ func (r *Restorer) setFilters() error {
 	if !r.filtered() {
 		return nil
 	}
-	install := func(to *inject.Thread, flags int, filters [][]byte) error {
+	install := func(t *Thread, to *inject.Thread, flags int, filters [][]byte) error {
 		has, err := filtersOf(to.TID, r.move != nil)
 		if err != nil {
 			return err
@@ -150,7 +150,7 @@ func (r *Restorer) setFilters() error {
 		for _, filter := range filters[present(has, filters):] {
 			var b inject.Batch
 			denyAccess(&b)
-			r.Credentials.raise(&b)
+			r.credentialsOf(t).raise(&b)
 			c := b.Call("install a seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags,
 				b.Words(len(filter)/instructionSize, filter))
 			if err := to.Run(&b); err != nil {
@@ -162,10 +162,10 @@ func (r *Restorer) setFilters() error {
 		}
 		return nil
 	}
-	if err := install(r.p.Main(), unix.SECCOMP_FILTER_FLAG_TSYNC, r.commonFilters()); err != nil {
+	if err := install(r.Threads[0], r.p.Main(), unix.SECCOMP_FILTER_FLAG_TSYNC, r.commonFilters()); err != nil {
 		return err
 	}
-	return r.eachThread(func(t *Thread, to *inject.Thread) error { return install(to, 0, t.Filters) })
+	return r.eachThread(func(t *Thread, to *inject.Thread) error { return install(t, to, 0, t.Filters) })
 }
 
 // present returns how many of the wanted filters a thread has. It may have inherited other filters before them.

@@ -1081,6 +1081,7 @@ type Thread struct {
 	InVdso        bool                   `protobuf:"varint,20,opt,name=in_vdso,json=inVdso,proto3" json:"in_vdso,omitempty"`                                                           // it is in a call of the vDSO, possibly beneath a signal handler
 	Policy        *Policy                `protobuf:"bytes,21,opt,name=policy,proto3" json:"policy,omitempty"`                                                                          // from version 5 on, as the following
 	Modes         map[string]int64       `protobuf:"bytes,22,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // see modes.go
+	Credentials   *Credentials           `protobuf:"bytes,23,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                // unless they are those of Process
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1265,6 +1266,13 @@ func (x *Thread) GetPolicy() *Policy {
 func (x *Thread) GetModes() map[string]int64 {
 	if x != nil {
 		return x.Modes
+	}
+	return nil
+}
+
+func (x *Thread) GetCredentials() *Credentials {
+	if x != nil {
+		return x.Credentials
 	}
 	return nil
 }
@@ -1788,7 +1796,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eXsaveComponent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\rR\x04size\"\xa2\x06\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\xdc\x06\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1821,7 +1829,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tvdso_code\x18\x13 \x01(\fR\bvdsoCode\x12\x17\n" +
 	"\ain_vdso\x18\x14 \x01(\bR\x06inVdso\x12)\n" +
 	"\x06policy\x18\x15 \x01(\v2\x11.ssi.image.PolicyR\x06policy\x122\n" +
-	"\x05modes\x18\x16 \x03(\v2\x1c.ssi.image.Thread.ModesEntryR\x05modes\x1a;\n" +
+	"\x05modes\x18\x16 \x03(\v2\x1c.ssi.image.Thread.ModesEntryR\x05modes\x128\n" +
+	"\vcredentials\x18\x17 \x01(\v2\x16.ssi.image.CredentialsR\vcredentials\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a8\n" +
@@ -1938,14 +1947,15 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	19, // 21: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
 	3,  // 22: ssi.image.Thread.policy:type_name -> ssi.image.Policy
 	20, // 23: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	23, // 24: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	3,  // 25: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	12, // 26: ssi.image.Area.aio:type_name -> ssi.image.AioRing
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	10, // 24: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
+	23, // 25: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	3,  // 26: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	12, // 27: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }

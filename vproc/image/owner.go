@@ -62,6 +62,9 @@ func (u *Rights) Restrict(p *Process) error {
 }
 
 func (u *Rights) checkIDs(p *Process) error {
+	if err := p.checkOneUser(); err != nil {
+		return err
+	}
 	for _, user := range p.Credentials.Users {
 		if user != uint64(u.UID) {
 			return fmt.Errorf("it belongs to user %d; only that user and root may restart it", user)

@@ -43,6 +43,7 @@ func TestRestrict(t *testing.T) {
 		{"group 9", func(p *Process) { p.Credentials.Groups[4] = 9 }},
 		{"has capabilities", func(p *Process) { p.Credentials.Permitted = 1 }},
 		{"has capabilities", func(p *Process) { p.Credentials.Inheritable = 1 }},
+		{"different credentials", func(p *Process) { p.Threads[1].Credentials = &Credentials{} }},
 		{"bounding set", func(p *Process) { p.Credentials.Bounding = 4 }},
 		{"no_new_privs", func(p *Process) { clear(p.Threads[1].Settings) }},
 		{"resource limit 2", func(p *Process) { p.Limits[5]++ }},

@@ -45,13 +45,13 @@ func (c *Credentials) raise(b *inject.Batch) {
 
 func (r *Restorer) dropPrivileges() error {
 	const what = "drop its privileges"
-	c, all, securebits := r.Credentials, inject.Batches{}, make([]*inject.Call, len(r.Threads))
+	all, securebits := inject.Batches{}, make([]*inject.Call, len(r.Threads))
 	for i, t := range r.Threads {
 		status, err := proc.File(r.thread(i).TID, "status")
 		if err != nil {
 			return err
 		}
-		b := all.Of(r.thread(i))
+		b, c := all.Of(r.thread(i)), r.credentialsOf(t)
 		denyAccess(b)
 		c.raise(b)
 		for n := range bits(number(status, "CapBnd", 16) &^ c.Bounding) {

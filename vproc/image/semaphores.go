@@ -93,14 +93,18 @@ func CheckNoUndo(p *inject.Process) error {
 // LeaveUndo cannot take such an adjustment, and the kernel would apply it when the process ends on this node. uid and
 // gid are those with which the process left its home.
 func CheckUndo(p *inject.Process, uid, gid uint32) error {
-	status, err := proc.File(p.PID, "status")
-	if err != nil {
-		return err
+	changed := false
+	for _, t := range p.Threads {
+		status, err := t.Status()
+		if err != nil {
+			return err
+		}
+		differs := func(field string, was uint32) bool {
+			return string(proc.Field(status, field)) != fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", was)
+		}
+		changed = changed || differs("Uid", uid) || differs("Gid", gid)
 	}
-	differs := func(field string, was uint32) bool {
-		return string(proc.Field(status, field)) != fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", was)
-	}
-	if set, found := semopOf(p).Forfeited(p.PID, differs("Uid", uid) || differs("Gid", gid)); found {
+	if set, found := semopOf(p).Forfeited(p.PID, changed); found {
 		return fmt.Errorf(
 			"it may have SEM_UNDO adjustments in semaphore set %d, but no longer has permission to alter the set", set)
 	}

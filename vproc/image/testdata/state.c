@@ -82,6 +82,32 @@ static void *modes(void *arg) {
 	}
 }
 
+// credentials returns those of the calling thread, as the lines of its status.
+static char *credentials(char *lines) {
+	char line[256];
+	FILE *status = fopen("/proc/thread-self/status", "r");
+	for (*lines = 0; fgets(line, sizeof line, status);)
+		if (strstr("Uid Gid Gro Cap", strndupa(line, 3))) strcat(lines, line);
+	return fclose(status), lines;
+}
+
+static pthread_barrier_t turn;
+
+// become gives the calling thread, and no other, a user and groups, and keeps one capability.
+static void become(long id, int capability) {
+	unsigned header[] = {0x20080522, 0}, sets[6] = {1 << capability, 1 << capability};
+	CHECK(!prctl(PR_SET_KEEPCAPS, 1) && !prctl(PR_CAPBSET_DROP, capability + 1));
+	CHECK(!syscall(SYS_setgroups, 1, &(gid_t){id + 1}) && !syscall(SYS_setresgid, id, id, id));
+	CHECK(!syscall(SYS_setresuid, id, id, id) && !syscall(SYS_capset, header, sets));
+}
+
+static void *keep_credentials(void *id) {
+	char was[1024], is[1024];
+	if (id) become((long)id, 0);
+	credentials(was), pthread_barrier_wait(&turn);
+	for (;;) pthread_barrier_wait(&turn), CHECK(!strcmp(was, credentials(is))), pthread_barrier_wait(&turn);
+}
+
 static long poll_by_aio(aio_context_t context, int fd, long data) {
 	struct iocb request = {.aio_data = data, .aio_lio_opcode = IOCB_CMD_POLL, .aio_fildes = fd, .aio_buf = POLLIN | POLLOUT};
 	return syscall(SYS_io_submit, context, 1, (struct iocb *[]){&request});
@@ -122,6 +148,13 @@ int main(int argc, char **argv) {
 	} else if (IS("modes of a thread")) {
 		pthread_t t;
 		pthread_create(&t, 0, modes, 0), pthread_join(t, 0);
+	} else if (IS("credentials of threads")) {
+		char was[1024], is[1024];
+		pthread_t t;
+		chdir("/"), pthread_barrier_init(&turn, 0, 3);
+		pthread_create(&t, 0, keep_credentials, 0), pthread_create(&t, 0, keep_credentials, (void *)4711);
+		pthread_barrier_wait(&turn), become(4811, 5), credentials(was);
+		EACH pthread_barrier_wait(&turn), CHECK(!strcmp(was, credentials(is))), pthread_barrier_wait(&turn);
 	} else if (IS("login UID")) {
 		int fd = open("/proc/self/loginuid", O_WRONLY);
 		NEED(write(fd, "4711", 4) == 4);
