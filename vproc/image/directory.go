@@ -30,6 +30,8 @@ func (s *Snapshot) takeDirectory() error {
 	name, err := os.Readlink(link)
 	if s.Directory = []byte(name); err != nil {
 		return err
+	} else if s.EndedDirectory = taskFileAt(name).hasEnded(link); s.EndedDirectory {
+		return nil
 	} else if !strings.HasSuffix(name, removedSuffix) {
 		if device, number := cachedIdentity(unix.AT_FDCWD, link); s.cfs[device] {
 			s.DirectoryNumber = number
@@ -116,12 +118,15 @@ func isRemoved(fd int) bool {
 }
 
 // findDirectory follows findInodes.
-func (r *Restorer) findDirectory() error {
+func (r *Restorer) findDirectory() (err error) {
 	switch {
 	case r.RemovedDirectory > uint32(len(r.found)):
 		return fmt.Errorf("%w: invalid working directory", ErrDamaged)
 	case r.RemovedDirectory != 0:
 		r.directory = r.found[r.RemovedDirectory-1]
+	case r.directory < 0 && r.EndedDirectory:
+		// Unlike /proc/TID, this one can still be entered. ".." leads no further than to its parent.
+		r.directory, err = r.endedFile("task/TID", unix.O_PATH)
 	case r.directory < 0 && !strings.HasPrefix(string(r.Directory), "/proc/"): // see isOfKernel
 		fd, err := r.look(r.Directory)
 		if err != nil {
@@ -132,7 +137,7 @@ func (r *Restorer) findDirectory() error {
 			r.directory = fd
 		}
 	}
-	return nil
+	return err
 }
 
 // makeRemoved returns a removed directory.

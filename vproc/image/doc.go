@@ -31,6 +31,7 @@
 //	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
 //	unlinked.go     CFS files that have lost their names
 //	directory.go    the working directory, and removed directories
+//	kernelfiles.go  files of /proc and /sys, and descriptors of namespaces
 //	special.go      symbolic links, device nodes and unlinked FIFOs
 //	writes.go       unsynced and failed writes to CFS files
 //	shared.go       memory shared between nodes

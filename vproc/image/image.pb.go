@@ -125,6 +125,7 @@ type Process struct {
 	Template         *Template              `protobuf:"bytes,90,opt,name=template,proto3" json:"template,omitempty"`                                          // see template.go
 	Origin           uint32                 `protobuf:"varint,110,opt,name=origin,proto3" json:"origin,omitempty"`                                            // only in a job: see origin.go
 	DirectoryNumber  uint64                 `protobuf:"varint,91,opt,name=directory_number,json=directoryNumber,proto3" json:"directory_number,omitempty"`    // the inode number of its working directory, if that is on CFS
+	EndedDirectory   bool                   `protobuf:"varint,92,opt,name=ended_directory,json=endedDirectory,proto3" json:"ended_directory,omitempty"`       // from version 5 on: its working directory is in /proc, and that process has exited
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -493,6 +494,13 @@ func (x *Process) GetDirectoryNumber() uint64 {
 		return x.DirectoryNumber
 	}
 	return 0
+}
+
+func (x *Process) GetEndedDirectory() bool {
+	if x != nil {
+		return x.EndedDirectory
+	}
+	return false
 }
 
 // Template is memory from which the tasks for the members of a set are forked.
@@ -1675,7 +1683,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xe0\x0f\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\x89\x10\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1729,7 +1737,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x12/\n" +
 	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x12\x16\n" +
 	"\x06origin\x18n \x01(\rR\x06origin\x12)\n" +
-	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x1a:\n" +
+	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x12'\n" +
+	"\x0fended_directory\x18\\ \x01(\bR\x0eendedDirectory\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +

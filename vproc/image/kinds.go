@@ -38,6 +38,7 @@ var kinds = [...]kind{
 	{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 	{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
 	{kindOfKernel, 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
+	{kindOfKernel, 0, isNamespace, describeNamespace, reopenOfKernel, finishOfKernel},
 	{kindSpecial, 1, isSymlink, describeSpecial, reopenSpecial, nil},
 	{"file", 0, isFile, describeFile, reopenFile, finishFile},
 	// What others find a file to be:
@@ -54,6 +55,7 @@ var kinds = [...]kind{
 	{kindSlave, 1, nil, nil, reopenSlave, nil},
 	{kindLog, 0, nil, nil, steeredOf, nil},
 	{kindHungUp, 0, nil, nil, reopenHungUp, nil},
+	{kindEnded, 1, nil, nil, reopenEnded, nil},
 }
 
 func kindOf(f *File) (kind, error) {
@@ -86,50 +88,6 @@ func describeDevice(s *Snapshot, f *openFile) error {
 
 func reopenDevice(r *Restorer, f *File) (int, error) {
 	return r.keep(unix.Open(deviceAt(f.Values[0]), int(f.Flags)|unix.O_CLOEXEC, 0))
-}
-
-// A file of the kernel is one of /proc or /sys. The process opens it itself, by its Path: some of these go by the
-// rights of who has opened them.
-
-const kindOfKernel = "kernel"
-
-// opensItself reports whether the process itself must open the file.
-func (f *File) opensItself() bool {
-	return f.Kind == kindOfKernel || f.Kind == kindOfNode || f.Kind == kindServed || f.Kind == kindPidfd ||
-		f.Kind == KindTerminal && f.Stream == 0
-}
-
-func isOfKernel(f *openFile) bool {
-	return strings.HasPrefix(f.link+"/", "/proc/") || strings.HasPrefix(f.link+"/", "/sys/")
-}
-
-func describeOfKernel(_ *Snapshot, f *openFile) error {
-	if f.Path = []byte(strings.Replace(f.link, "/proc/.local/", "/proc/", 1)); f.mode() != unix.O_RDONLY {
-		return errors.New("a file of this machine's kernel is open for writing")
-	}
-	return nil
-}
-
-// reopenOfKernel only holds the descriptors.
-func reopenOfKernel(r *Restorer, _ *File) (int, error) {
-	return r.keep(unix.Eventfd(0, unix.EFD_CLOEXEC))
-}
-
-func finishOfKernel(r *Restorer, f *File, _ *inject.Batch) error {
-	fd, err := r.p.Main().Call("open "+string(f.Path), unix.SYS_OPENAT, unix.AT_FDCWD, string(f.Path), f.Flags)
-	if err != nil {
-		return err
-	}
-	return r.settle(f, fd)
-}
-
-// settle makes what the process has just opened the file f.
-func (r *Restorer) settle(f *File, fd int64) error {
-	var b inject.Batch
-	b.Try(unix.SYS_LSEEK, fd, f.Offset, io.SeekStart)
-	f.spread(&b, int(fd))
-	b.Try(unix.SYS_CLOSE, fd)
-	return r.p.Main().Run(&b)
 }
 
 // A file is a regular one or a directory: an Inode. Standard output and error become streams where that is not to be

@@ -156,10 +156,15 @@ func reopenPidfd(r *Restorer, f *File) (int, error) {
 	return fd, nil
 }
 
-func (r *Restorer) endedPidfd() (fd int, err error) {
+func (r *Restorer) endedPidfd() (int, error) { return r.endThread(func(int) error { return nil }) }
+
+// endThread calls last on a thread, and returns its pidfd when it has ended.
+func (r *Restorer) endThread(last func(tid int) error) (fd int, err error) {
 	if err := sys.OnThread(func() error {
-		fd, err = r.keep(unix.PidfdOpen(unix.Gettid(), pidfdThread))
-		return err
+		if fd, err = r.keep(unix.PidfdOpen(unix.Gettid(), pidfdThread)); err != nil {
+			return err
+		}
+		return last(unix.Gettid())
 	}); err != nil {
 		return -1, err
 	}

@@ -305,6 +305,29 @@ int main(int argc, char **argv) {
 			CHECK(!getcwd(text, 63) && creat("new", 0600) < 0 && errno == ENOENT && mkdir("../new", 0700) < 0 && !access("../../a", 0));
 			CHECK(!fstat(fd, &open_one) && !stat(".", &current) && open_one.st_ino == current.st_ino && current.st_uid == 4711);
 		}
+	} else if (IS("files of an exited process") || IS("mounts of an exited process") || IS("directory of an exited process")) {
+		int pid = fork(), inside = IS("directory of an exited process"), dir = -1, fd = -1;
+		if (!pid) pause();
+		sprintf(text, "/proc/%d", pid);
+		if (inside) chdir(text);
+		else dir = open(text, O_RDONLY), fd = openat(dir, IS("mounts of an exited process") ? "mounts" : "stat", O_RDONLY);
+		kill(pid, SIGKILL), wait(0);
+		EACH {
+			CHECK(open("status", O_RDONLY) < 0 && (!inside || creat("new", 0600) < 0 && open("../../self", O_PATH) < 0));
+			CHECK(!inside || !getcwd(text, 63) && errno == ENOENT);
+			if (inside || IS("mounts of an exited process")) continue;
+			CHECK(read(fd, text, 9) < 0 && errno == ESRCH && openat(dir, "stat", O_RDONLY) < 0);
+			CHECK(syscall(SYS_pidfd_send_signal, dir, 0, 0, 0) < 0 && errno == ESRCH);
+		}
+	} else if (IS("own namespaces") || IS("foreign namespace")) {
+		struct stat was, is;
+		int fds[] = {open("/proc/self/ns/net", O_RDONLY), open("/proc/self/ns/mnt", O_RDONLY)};
+		if (IS("foreign namespace")) {
+			CHECK(!unshare(CLONE_NEWNET) && open("/proc/self/ns/net", O_RDONLY) > 0 && !setns(*fds, 0));
+		}
+		EACH for (int i = 0; i < 2; i++) {
+			CHECK(!fstat(fds[i], &was) && !stat(i ? "/proc/self/ns/mnt" : "/proc/self/ns/net", &is) && was.st_ino == is.st_ino);
+		}
 	} else if (IS("directory named as removed")) {
 		mkdir("a (deleted)", 0700), chdir("a (deleted)");
 		EACH CHECK(mkdir("new", 0700) == 0 && rmdir("new") == 0);
