@@ -25,11 +25,11 @@ func Compare(tid1, tid2, kind, fd1, fd2 int) (int, error) {
 	return [...]int{0, -1, 1, 1}[r], nil
 }
 
-// Watches reports whether descriptor fd of a process is the file of a watch of its epoll: of the nth, from 0, that was
-// added under a number.
-func Watches(pid, epoll, number, nth, fd int) bool {
+// Watches reports whether descriptor fd of a process is the file of a watch of the epoll of a holder: of the nth, from
+// 0, that was added under a number.
+func Watches(holder, epoll, number, nth, pid, fd int) bool {
 	slot := [3]uint32{uint32(epoll), uint32(number), uint32(nth)}
-	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpEpoll, uintptr(fd),
+	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(holder), kcmpEpoll, uintptr(fd),
 		uintptr(unsafe.Pointer(&slot)), 0)
 	return e == 0 && r == 0
 }

@@ -41,15 +41,15 @@ func watchesIn(info []byte) (all []watch) {
 }
 
 func describeEpoll(s *Snapshot, f *openFile) error {
-	if f.Passed {
-		return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
-	}
 	seen := map[uint64]int{} // one descriptor can have named several files
 	for _, w := range watchesIn(f.info) {
 		nth := seen[w.fd]
 		seen[w.fd]++
-		is := func(fd int) bool { return sys.Watches(s.p.PID, f.fd, int(w.fd), nth, fd) }
+		is := func(fd int) bool { return sys.Watches(f.pid, f.fd, int(w.fd), nth, s.p.PID, fd) }
 		if !is(int(w.fd)) {
+			if f.Passed {
+				return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
+			}
 			i := slices.IndexFunc(s.open, func(o *openFile) bool { return !o.Passed && is(o.fd) })
 			if i < 0 || w.disarmed() || int(w.fd) == f.fd {
 				return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", w.fd)

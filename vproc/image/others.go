@@ -160,7 +160,7 @@ func (o *others) withLink(link string, inode uint64) (found []holder) {
 // sharer is a process that has the same open file description, or 0.
 func (o *others) sharer(f *openFile) int {
 	// When the descriptors were listed, the number of this daemon's own duplicate may have been another file's.
-	shares := func(h holder) bool { return f.same(h) && (h.fd != f.own || h.pid != os.Getpid()) }
+	shares := func(h holder) bool { return f.same(h) && h != f.holder && (h.fd != f.own || h.pid != os.Getpid()) }
 	if o.listed == nil {
 		for _, h := range o.files[f.link] {
 			if shares(h) {

@@ -35,7 +35,7 @@ func TestStateIsRestored(t *testing.T) {
 			"one-shot watches": 1, "executable memfd": 1, "directory named as removed": 1,
 			"pidfds of exited processes": 1, "unlinked device": 1, "unlinked symbolic link": 1,
 			"datagram of a closed peer": 1, "renumbered watches": 5, "credentials of threads": 5,
-			"own namespaces": 1, "files of an exited process": 5, "directory of an exited process": 5,
+			"own namespaces": 1, "epoll in flight": 1, "files of an exited process": 5, "directory of an exited process": 5,
 			"protection keys": 5, "NUMA policies": 5, "modes of a thread": 5, "future locks": 5, "signal-driven pipe": 5,
 			"signal-driven inotify": 5, "removed directory": 5, "lock of a mapping": 5, "AIO contexts": 5,
 		} {

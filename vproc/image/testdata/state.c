@@ -221,6 +221,19 @@ int main(int argc, char **argv) {
 			CHECK(write(i ? pipes[i][1] : 40, "x", 1) == 1 && epoll_wait(epoll, &event, 1, 0) == 1 && event.data.u64 == i);
 			read(*pipes[i], text, 1);
 		}
+	} else if (IS("epoll in flight")) {
+		struct epoll_event event = {EPOLLIN, {.u64 = 42}};
+		int watched[2];
+		pipe(watched), socketpair(AF_UNIX, SOCK_STREAM, 0, ends);
+		struct { struct cmsghdr h; int fd; } rights = {{CMSG_LEN(4), SOL_SOCKET, SCM_RIGHTS}, epoll_create1(0)};
+		struct msghdr message = {0, 0, &(struct iovec){text, 1}, 1, &rights, sizeof rights};
+		epoll_ctl(rights.fd, EPOLL_CTL_ADD, *watched, &event), sendmsg(*ends, &message, 0), close(rights.fd);
+		EACH if (use) {
+			CHECK(recvmsg(ends[1], &message, 0) == 1 && epoll_wait(rights.fd, &event, 1, 0) == 0);
+			event.data.u64 = 0, write(watched[1], "x", 1);
+			CHECK(epoll_wait(rights.fd, &event, 1, 0) == 1 && event.data.u64 == 42);
+			CHECK(epoll_ctl(rights.fd, EPOLL_CTL_DEL, *watched, 0) == 0);
+		}
 	} else if (IS("pidfds of exited processes")) {
 		int fds[4], pid;
 		struct stat of[4];
