@@ -34,6 +34,32 @@ func UnixPath(fd int, peer bool) []byte {
 	return address[familySize:min(int(size), len(address))]
 }
 
+// Received is the result of RecvmsgUnix.
+type Received struct {
+	Size, ControlSize, Flags int
+	Sender                   []byte // as from UnixPath
+}
+
+// RecvmsgUnix is recvmsg(2) for a Unix socket. Unlike that of package unix it returns all of the sender's name.
+func RecvmsgUnix(fd int, data, control []byte, flags int) (Received, error) {
+	const familySize = 2
+	var address [unix.SizeofSockaddrUnix]byte
+	piece := unix.Iovec{Base: unsafe.SliceData(data)}
+	piece.SetLen(len(data))
+	m := unix.Msghdr{Name: &address[0], Namelen: uint32(len(address)), Iov: &piece, Iovlen: 1,
+		Control: unsafe.SliceData(control)}
+	m.SetControllen(len(control))
+	n, _, e := unix.Syscall(unix.SYS_RECVMSG, uintptr(fd), uintptr(unsafe.Pointer(&m)), uintptr(flags))
+	if e != 0 {
+		return Received{}, e
+	}
+	r := Received{Size: int(n), ControlSize: int(m.Controllen), Flags: int(m.Flags)}
+	if m.Namelen > familySize && binary.NativeEndian.Uint16(address[:]) == unix.AF_UNIX {
+		r.Sender = address[familySize:min(int(m.Namelen), len(address))]
+	}
+	return r, nil
+}
+
 // Disconnect dissolves the association of a socket: AF_UNSPEC of connect(2).
 func Disconnect(fd int) error {
 	var none unix.RawSockaddr

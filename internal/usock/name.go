@@ -11,14 +11,6 @@ import (
 	"ssi/internal/sys"
 )
 
-// NameOf is the name in an address of unix(7), "@" before an abstract one; "": there is none.
-func NameOf(a unix.Sockaddr) string {
-	if u, is := a.(*unix.SockaddrUnix); is && u.Name != "@" {
-		return u.Name
-	}
-	return ""
-}
-
 // Listens reports whether a socket of any family does.
 func Listens(fd int) bool {
 	listens, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
@@ -27,15 +19,19 @@ func Listens(fd int) bool {
 
 // Names is those of a socket of unix(7) and of its peer.
 func Names(fd int) (own, peer string) {
-	return nameIn(sys.UnixPath(fd, false)), nameIn(sys.UnixPath(fd, true))
+	return NameIn(sys.UnixPath(fd, false)), NameIn(sys.UnixPath(fd, true))
 }
 
-// nameIn returns the name in a sun_path. An abstract name may contain zero bytes.
-func nameIn(sunPath []byte) string {
+// NameIn returns the name in a sun_path, or "". An abstract name follows "@", and may contain zero bytes. A path that
+// begins with "@" follows "./".
+func NameIn(sunPath []byte) string {
 	if len(sunPath) > 0 && sunPath[0] == 0 {
 		return "@" + string(sunPath[1:])
 	}
 	name, _, _ := strings.Cut(string(sunPath), "\x00")
+	if Abstract(name) {
+		return "./" + name
+	}
 	return name
 }
 

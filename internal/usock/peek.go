@@ -14,7 +14,7 @@ import (
 type Message struct {
 	Data  []byte
 	Files []int  // descriptors that come with its first byte
-	From  string // the name of its sender, as in package unix
+	From  string // the name of its sender; see NameIn
 
 	Sender *unix.Ucred // nil unless the socket has SO_PASSCRED
 }
@@ -67,17 +67,16 @@ func peekAt(fd, at int, room []byte) (m Message, size int, err error) {
 // Receive reads a message if there is one, and returns its whole size, too.
 func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 	oob := make([]byte, 2*unix.CmsgSpace(4*maxFiles))
-	size, n, flags, from, err := unix.Recvmsg(fd, room, oob,
-		flags|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
+	got, err := sys.RecvmsgUnix(fd, room, oob, flags|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
 		return m, 0, err
 	}
-	m.Data, m.From = room[:min(size, len(room))], NameOf(from)
-	m.Sender = senderOf(oob[:n])
-	if m.Files, err = sys.Rights(oob[:n]); flags&unix.MSG_CTRUNC != 0 {
+	m.Data, m.From = room[:min(got.Size, len(room))], NameIn(got.Sender)
+	m.Sender = senderOf(oob[:got.ControlSize])
+	if m.Files, err = sys.Rights(oob[:got.ControlSize]); got.Flags&unix.MSG_CTRUNC != 0 {
 		err = unix.EMFILE
 	}
-	return m, size, err
+	return m, got.Size, err
 }
 
 func senderOf(oob []byte) *unix.Ucred {

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay/journal"
 	"ssi/ipc/relay/relaypb"
@@ -91,11 +92,12 @@ func readInto(b *buffer, fd int, limit readLimit) (m journal.Message, err error)
 	} else if size > len(data) {
 		data = make([]byte, size)
 	}
-	n, c, flags, sender, err := unix.Recvmsg(fd, data[:size], control, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	got, err := sys.RecvmsgUnix(fd, data[:size], control, unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
 		return m, err
 	}
-	return journal.Message{Data: data[:n], Control: control[:c], Flags: flags, From: usock.NameOf(sender)}, nil
+	return journal.Message{Data: data[:got.Size], Control: control[:got.ControlSize], Flags: got.Flags,
+		From: usock.NameIn(got.Sender)}, nil
 }
 
 func truncated(m journal.Message) error {

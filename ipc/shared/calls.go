@@ -128,7 +128,7 @@ func (s *Sockets) reserve(c *gate.Call, name string) (release func()) {
 func (s *Sockets) bindAbstract(ctx context.Context, c *gate.Call, name string, inode uint32) {
 	var err error = unix.EBADF
 	s.withSocket(c, func(fd int) {
-		if a, _ := unix.Getsockname(fd); c.Again && usock.NameOf(a) != "" {
+		if bound, _ := usock.Names(fd); c.Again && bound != "" {
 			err = nil // bound before iod restarted
 		} else {
 			err = usock.BindAbstract(fd, name)

@@ -65,13 +65,13 @@ func (q queue) messages() (all [][]byte, err error) {
 
 // peekDatagram returns the first datagram of a socket, in room if it fits. Its descriptors are left for move.
 func peekDatagram(fd int, room []byte) (m usock.Message, ok bool) {
-	size, _, _, from, err := unix.Recvmsg(fd, room, nil, unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_TRUNC)
+	got, err := sys.RecvmsgUnix(fd, room, nil, unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_TRUNC)
 	if err != nil {
 		return m, false
-	} else if size > len(room) {
-		return peekDatagram(fd, make([]byte, size))
+	} else if got.Size > len(room) {
+		return peekDatagram(fd, make([]byte, got.Size))
 	}
-	return usock.Message{Data: room[:size], From: usock.NameOf(from)}, true
+	return usock.Message{Data: room[:got.Size], From: usock.NameIn(got.Sender)}, true
 }
 
 // peekMessage returns the first message of a channel or queue, or nil.

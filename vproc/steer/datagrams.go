@@ -93,8 +93,7 @@ func (f *forwarder) addProxy(sender string) (int, error) {
 	if !f.passes {
 		refuseRights(fd)
 	}
-	if alias := "@" + strings.TrimPrefix(sender, "@"); sender != "" &&
-		unix.Bind(fd, &unix.SockaddrUnix{Name: alias}) != nil {
+	if alias := "@" + strings.TrimPrefix(sender, "@"); sender != "" && usock.BindAbstract(fd, alias) != nil {
 		_ = unix.Bind(fd, &unix.SockaddrUnix{}) // the kernel chooses one
 	}
 	if err := cmp.Or(roomForMessages(fd), f.dial(fd)); err != nil {

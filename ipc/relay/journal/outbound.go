@@ -3,11 +3,11 @@ package journal
 import (
 	"cmp"
 	"errors"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 )
 
 const (
@@ -88,13 +88,7 @@ func (j *Journal) Received() (m Message, ok bool) {
 }
 
 // socketName decodes a struct sockaddr_un.
-func socketName(address []byte) string {
-	path := string(address[min(2, len(address)):])
-	if abstract, is := strings.CutPrefix(path, "\x00"); is {
-		return "@" + abstract
-	}
-	return strings.TrimRight(path, "\x00")
-}
+func socketName(address []byte) string { return usock.NameIn(address[min(2, len(address)):]) }
 
 // ReadPipe is like sys.Sluice.Read. Before the next read, the data must be appended to the log, after a header of the
 // given size. A large read goes straight to that place.
