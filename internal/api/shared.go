@@ -64,8 +64,8 @@ type Rebinding struct {
 	Name    []byte      `json:"name"` // the result of getsockname(2); "@" precedes an abstract name
 	File    *SocketFile `json:"file"` // nil for an abstract name
 	Type    int         `json:"type"`
-	Backlog int         `json:"backlog"`
-	Server  int         `json:"server"` // the PID of the program
+	Backlog int         `json:"backlog"` // negative if it does not listen
+	Server  int         `json:"server"`  // the PID of the program
 	// The credentials that clients get by SO_PEERCRED.
 	User   uint32   `json:"user"`
 	Group  uint32   `json:"group"`

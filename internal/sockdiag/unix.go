@@ -10,9 +10,9 @@ import (
 const (
 	unixRequestSize, unixReplySize = 24, 16 // struct unix_diag_req, struct unix_diag_msg
 
-	showName, showVFS, showPeer, showQueues, showUID = 0x01, 0x02, 0x04, 0x10, 0x40
+	showName, showVFS, showPeer, showWaiting, showQueues, showUID = 0x01, 0x02, 0x04, 0x08, 0x10, 0x40
 
-	attrName, attrVFS, attrPeer, attrQueues, attrShutdown, attrUID = 0, 1, 2, 4, 6, 7
+	attrName, attrVFS, attrPeer, attrWaiting, attrQueues, attrShutdown, attrUID = 0, 1, 2, 3, 4, 6, 7
 )
 
 // Unix describes a unix(7) socket.
@@ -20,6 +20,7 @@ type Unix struct {
 	Type, State uint8
 	Shutdown    uint8 // 1: receiving, 2: sending, 3: both
 	Inode       uint32
+	Peer        uint32 // the peer's inode; 0 if there is no peer, or it is closed or not yet accepted
 
 	// Set by ListUnix.
 	Name                  string // the bytes of sun_path; empty if the socket is unnamed
@@ -27,13 +28,12 @@ type Unix struct {
 	FileInode, FileDevice uint32 // of the socket's path
 
 	// Set by FindUnix.
-	Peer    uint32 // the peer's inode; 0 if there is no peer, or it is closed or not yet accepted
 	Backlog uint32 // of a listening socket
 }
 
 // ListUnix calls each for every Unix socket in one of the states.
 func ListUnix(states uint32, each func(Unix)) error {
-	request := unixRequest(states, 0, showName|showVFS|showUID)
+	request := unixRequest(states, 0, showName|showVFS|showPeer|showUID)
 	return query(unix.Socket, request, true, func(b []byte) { parseUnix(b, each) })
 }
 
@@ -42,6 +42,19 @@ func FindUnix(open Opener, inode uint32) (found Unix, err error) {
 	request := unixRequest(allStates, inode, showPeer|showQueues)
 	err = query(open, request, false, func(b []byte) { parseUnix(b, func(s Unix) { found = s }) })
 	return found, err
+}
+
+// WaitingUnix returns the inodes of the clients that a listener has not accepted, in order; 0 for a closed one. It
+// fails if they do not fit in a page.
+func WaitingUnix(listener uint32) (clients []uint32, err error) {
+	err = query(unix.Socket, unixRequest(allStates, listener, showWaiting), false, func(b []byte) {
+		for kind, value := range attributes(b[min(len(b), unixReplySize):]) {
+			for at := 0; kind == attrWaiting && at+4 <= len(value); at += 4 {
+				clients = append(clients, u32(value, at))
+			}
+		}
+	})
+	return clients, err
 }
 
 func unixRequest(states, inode, show uint32) []byte {

@@ -27,7 +27,7 @@ type Adoption struct {
 	Name    []byte `json:"name"` // for getsockname(2)
 	PID     int    `json:"pid"`  // that has the socket, which has no name yet
 	FD      int    `json:"fd"`
-	Backlog int    `json:"backlog"`
+	Backlog int    `json:"backlog"` // negative if it does not listen
 	// Whom clients take for their peer.
 	User   uint32   `json:"user"`
 	Group  uint32   `json:"group"`

@@ -60,6 +60,16 @@ func RecvmsgUnix(fd int, data, control []byte, flags int) (Received, error) {
 	return r, nil
 }
 
+// Connect is connect(2) to an address in bytes.
+func Connect(fd int, to []byte) error {
+	_, _, e := unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(to))),
+		uintptr(len(to)))
+	if e != 0 {
+		return e
+	}
+	return nil
+}
+
 // Disconnect dissolves the association of a socket: AF_UNSPEC of connect(2).
 func Disconnect(fd int) error {
 	var none unix.RawSockaddr

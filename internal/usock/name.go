@@ -1,6 +1,7 @@
 package usock
 
 import (
+	"encoding/binary"
 	"os"
 	"path"
 	"strings"
@@ -33,6 +34,18 @@ func NameIn(sunPath []byte) string {
 		return "./" + name
 	}
 	return name
+}
+
+// Address returns the struct sockaddr_un for a name, or nil for "".
+func Address(name string) []byte {
+	if name == "" {
+		return nil
+	}
+	address := append(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), name...)
+	if Abstract(name) {
+		address[2] = 0
+	}
+	return address
 }
 
 // ConnectAbstract is connect(2) to an abstract name; see BindAbstract.

@@ -131,10 +131,14 @@ func lastAt(fd, at int, room []byte) (int, error) {
 	return n, err
 }
 
+// Unlimit gives a socket a send buffer for any queue. It needs CAP_NET_ADMIN.
+func Unlimit(fd int) error {
+	return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 1<<29)
+}
+
 // Fill sends messages to the peer of a socket, however many they are.
 func Fill(fd int, all []Message) error {
-	const room = 1 << 29
-	err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
+	err := Unlimit(fd)
 	for _, m := range all {
 		var oob []byte
 		if len(m.Files) > 0 {

@@ -47,7 +47,7 @@ func listenAt(a special.Adoption, fd, file int) error {
 		return unix.EADDRINUSE
 	}
 	err := a.File.Bind(fd, string(a.Name))
-	if err == nil {
+	if err == nil && a.Backlog >= 0 {
 		err = relay.Listen(sys.Identity{UID: a.User, EUID: a.User, GID: a.Group, EGID: a.Group, Groups: a.Groups},
 			fd, a.Backlog)
 	}

@@ -84,9 +84,12 @@ func (s *Sockets) rebind(_ context.Context, r api.Rebinding) (none struct{}, err
 	if err := s.bindListener(fd, o, string(r.Name)); err != nil {
 		return none, err
 	}
-	if inode, err := sys.Inode(fd); err == nil && s.shares(string(o.Name)) {
+	if inode, err := sys.Inode(fd); err == nil && r.Type != unix.SOCK_DGRAM && s.shares(string(o.Name)) {
 		l := &Listener{Owner: &Owner{User: r.User, Group: r.Group}, Pid: int32(r.Server), Since: sys.Monotonic()}
 		s.update(func() { s.kept.Listeners[uint32(inode)] = l })
+	}
+	if r.Backlog < 0 {
+		return none, nil
 	}
 	server := sys.Identity{UID: r.User, EUID: r.User, GID: r.Group, EGID: r.Group, Groups: r.Groups}
 	return none, relay.Listen(server, fd, r.Backlog)

@@ -34,6 +34,17 @@ setsid -f /usr/bin/python3 localsockets.py serve </dev/null >/dev/null 2>&1; cat
 	runCrashes(t, c, "crashpoints.py", "localsockets.py crash", "")
 }
 
+// TestJobSocketsSurviveRexecd does the same for datagram sockets, bound sockets and pending connections. Nothing that
+// waits in them may be lost or repeated.
+func TestJobSocketsSurviveRexecd(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3, "crashpoints.py", "jobunix.py")
+	c.Script(1, `cd /srv; mkfifo -m 666 dialog
+setsid -f /usr/bin/python3 jobunix.py /run/sockets </dev/null >/dev/null 2>&1; cat dialog >pid`)
+	runCrashes(t, c, "crashpoints.py", "jobunix.py crash", "")
+}
+
 // runCrashes starts a killer on each of three nodes, and runs a driver with a seed, a number of random crashes and
 // further arguments. Both are Python programs in /srv.
 func runCrashes(t *testing.T, c *harness.Cluster, killer, driver, arguments string) {

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/socket"
 )
 
 // Keeper keeps files of a process alive that have to do with others on the node that it leaves: see steer.Departure.
@@ -17,6 +18,8 @@ type Keeper interface {
 	// TakeNamed describes one of a socket of unix(7) that others find by its name; onCFS says that the file
 	// of that name is.
 	TakeNamed(fd int, onCFS bool) ([]byte, error)
+	// TakeMember is like TakeNamed for a member of a job's web.
+	TakeMember(fd int, web *socket.Web, onCFS bool) ([]byte, error)
 	// TakeFile describes a descriptor that the process has of a regular file;
 	// stream says that others have its offset.
 	TakeFile(fd int, stream bool) ([]byte, error)

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // Processes that stand still together are a Set, and keep what they have in common: open file descriptions, pipes,
@@ -38,6 +39,9 @@ type Set struct {
 	ptys  map[uint32]ownPty  // by number; nil until they are described
 	fifos map[[2]uint64]bool // those whose content is described, by device and inode
 	shm   *ShmFiles          // nil unless they may move
+
+	web         *socket.Web // nil unless a job migrates; see web.go
+	webBorrowed bool
 
 	streams [3]sys.FileID // of a saved job; see checkStream
 }
@@ -97,6 +101,9 @@ func (s *Snapshot) joinSet() error {
 	for _, p := range set.members {
 		s.Members = append(s.Members, int32(p.PID))
 	}
+	if err := s.findWeb(); err != nil {
+		return fmt.Errorf("list the job's sockets: %w", err)
+	}
 	for i := 0; i < len(s.open); i++ {
 		// Processes see each other's O_NONBLOCK on a terminal.
 		f := s.open[i]
@@ -136,6 +143,9 @@ func (s *Set) share(f *openFile) (described bool) {
 
 // borrowEnds is for a pipe or a socket of which no process but those of the set has an end.
 func (s *Snapshot) borrowEnds(f *openFile) error {
+	if s.inWeb(f.link) {
+		return s.borrowWeb()
+	}
 	other, inode := f.link, f.inode
 	if strings.HasPrefix(f.link, "socket:") {
 		own, err := s.copyOf(f)
@@ -156,16 +166,22 @@ func (s *Snapshot) borrowEnds(f *openFile) error {
 		if o.link != other || o.pid == s.p.PID || o.number != 0 {
 			continue
 		}
-		own, err := o.of.File(o.fd)
-		if err != nil {
-			return err
-		}
-		s.held = append(s.held, own)
-		if _, err := s.passed(own); err != nil {
+		if err := s.borrow(o); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// borrow adds a file of a later member.
+func (s *Snapshot) borrow(o *commonFile) error {
+	own, err := o.of.File(o.fd)
+	if err != nil {
+		return err
+	}
+	s.held = append(s.held, own)
+	_, err = s.passed(own)
+	return err
 }
 
 // shareInode numbers one that is unlinked.

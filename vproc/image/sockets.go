@@ -28,6 +28,9 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		}
 		return s.leave(f, true, errors.New("a network socket cannot be saved"))
 	}
+	if s.inWeb(f.link) {
+		return s.describeMember(f)
+	}
 	kind, failed := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE)
 	_, alone := unix.Getpeername(f.own)
 	switch name, peerName := usock.Names(f.own); {

@@ -1,6 +1,7 @@
 // Package socket dumps and restores TCP and UDP sockets: their addresses, their options and, using TCP_REPAIR
 // (tcp(7)), their connection state. Package steer routes packets to the restored socket. For unix(7) sockets, this
-// package handles only the options. Every option that the kernel can report is carried or refused; see optionTable.
+// package handles the options, and the connections and queues of a job's Web. Every option that the kernel can report
+// is carried or refused; see optionTable.
 // An MPTCP listener is restored as a TCP listener.
 //
 // Describe makes no change visible to the program or its peer. However, it requires a connection that drops incoming

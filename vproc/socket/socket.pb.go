@@ -380,6 +380,231 @@ func (x *Connection) GetDescribed() int64 {
 	return 0
 }
 
+// Unix is a member of a Web.
+type Unix struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Inode         uint64                 `protobuf:"varint,1,opt,name=inode,proto3" json:"inode,omitempty"` // on the source
+	Type          int32                  `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`                               // "@" is before an abstract one
+	Hidden        bool                   `protobuf:"varint,4,opt,name=hidden,proto3" json:"hidden,omitempty"`                          // the name is a path that no longer leads to it
+	Peer          uint64                 `protobuf:"varint,5,opt,name=peer,proto3" json:"peer,omitempty"`                              // the inode of a member: its peer, or the listener that has not accepted it yet
+	ClosedPeer    []byte                 `protobuf:"bytes,6,opt,name=closed_peer,json=closedPeer,proto3" json:"closed_peer,omitempty"` // the name of its peer, if that no longer exists
+	Paired        bool                   `protobuf:"varint,7,opt,name=paired,proto3" json:"paired,omitempty"`                          // it and its peer are from socketpair(2)
+	User          uint32                 `protobuf:"varint,8,opt,name=user,proto3" json:"user,omitempty"`                              // for which its peer takes it
+	Group         uint32                 `protobuf:"varint,9,opt,name=group,proto3" json:"group,omitempty"`
+	Groups        []uint32               `protobuf:"varint,10,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Position      uint32                 `protobuf:"varint,11,opt,name=position,proto3" json:"position,omitempty"` // in the queue of its listener
+	Listens       bool                   `protobuf:"varint,12,opt,name=listens,proto3" json:"listens,omitempty"`
+	Pending       uint32                 `protobuf:"varint,13,opt,name=pending,proto3" json:"pending,omitempty"` // how many of its first connections are members
+	Queue         []*Datagram            `protobuf:"bytes,14,rep,name=queue,proto3" json:"queue,omitempty"`
+	Shutdown      int32                  `protobuf:"varint,15,opt,name=shutdown,proto3" json:"shutdown,omitempty"` // as in sock_diag(7)
+	Options       []*Option              `protobuf:"bytes,16,rep,name=options,proto3" json:"options,omitempty"`    // unless it listens
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Unix) Reset() {
+	*x = Unix{}
+	mi := &file_vproc_socket_socket_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Unix) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Unix) ProtoMessage() {}
+
+func (x *Unix) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_socket_socket_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Unix.ProtoReflect.Descriptor instead.
+func (*Unix) Descriptor() ([]byte, []int) {
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Unix) GetInode() uint64 {
+	if x != nil {
+		return x.Inode
+	}
+	return 0
+}
+
+func (x *Unix) GetType() int32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *Unix) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Unix) GetHidden() bool {
+	if x != nil {
+		return x.Hidden
+	}
+	return false
+}
+
+func (x *Unix) GetPeer() uint64 {
+	if x != nil {
+		return x.Peer
+	}
+	return 0
+}
+
+func (x *Unix) GetClosedPeer() []byte {
+	if x != nil {
+		return x.ClosedPeer
+	}
+	return nil
+}
+
+func (x *Unix) GetPaired() bool {
+	if x != nil {
+		return x.Paired
+	}
+	return false
+}
+
+func (x *Unix) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *Unix) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Unix) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *Unix) GetPosition() uint32 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *Unix) GetListens() bool {
+	if x != nil {
+		return x.Listens
+	}
+	return false
+}
+
+func (x *Unix) GetPending() uint32 {
+	if x != nil {
+		return x.Pending
+	}
+	return 0
+}
+
+func (x *Unix) GetQueue() []*Datagram {
+	if x != nil {
+		return x.Queue
+	}
+	return nil
+}
+
+func (x *Unix) GetShutdown() int32 {
+	if x != nil {
+		return x.Shutdown
+	}
+	return 0
+}
+
+func (x *Unix) GetOptions() []*Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+type Datagram struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Sender        uint64                 `protobuf:"varint,2,opt,name=sender,proto3" json:"sender,omitempty"` // the inode of a member, or 0
+	SenderName    []byte                 `protobuf:"bytes,3,opt,name=sender_name,json=senderName,proto3" json:"sender_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Datagram) Reset() {
+	*x = Datagram{}
+	mi := &file_vproc_socket_socket_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Datagram) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Datagram) ProtoMessage() {}
+
+func (x *Datagram) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_socket_socket_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Datagram.ProtoReflect.Descriptor instead.
+func (*Datagram) Descriptor() ([]byte, []int) {
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Datagram) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Datagram) GetSender() uint64 {
+	if x != nil {
+		return x.Sender
+	}
+	return 0
+}
+
+func (x *Datagram) GetSenderName() []byte {
+	if x != nil {
+		return x.SenderName
+	}
+	return nil
+}
+
 var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 
 const file_vproc_socket_socket_proto_rawDesc = "" +
@@ -433,7 +658,31 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\tdescribed\x18\n" +
 	" \x01(\x03R\tdescribedB\f\n" +
 	"\n" +
-	"_timestampB\x12Z\x10ssi/vproc/socketb\x06proto3"
+	"_timestamp\"\xb1\x03\n" +
+	"\x04Unix\x12\x14\n" +
+	"\x05inode\x18\x01 \x01(\x04R\x05inode\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x16\n" +
+	"\x06hidden\x18\x04 \x01(\bR\x06hidden\x12\x12\n" +
+	"\x04peer\x18\x05 \x01(\x04R\x04peer\x12\x1f\n" +
+	"\vclosed_peer\x18\x06 \x01(\fR\n" +
+	"closedPeer\x12\x16\n" +
+	"\x06paired\x18\a \x01(\bR\x06paired\x12\x12\n" +
+	"\x04user\x18\b \x01(\rR\x04user\x12\x14\n" +
+	"\x05group\x18\t \x01(\rR\x05group\x12\x16\n" +
+	"\x06groups\x18\n" +
+	" \x03(\rR\x06groups\x12\x1a\n" +
+	"\bposition\x18\v \x01(\rR\bposition\x12\x18\n" +
+	"\alistens\x18\f \x01(\bR\alistens\x12\x18\n" +
+	"\apending\x18\r \x01(\rR\apending\x12*\n" +
+	"\x05queue\x18\x0e \x03(\v2\x14.ssi.socket.DatagramR\x05queue\x12\x1a\n" +
+	"\bshutdown\x18\x0f \x01(\x05R\bshutdown\x12,\n" +
+	"\aoptions\x18\x10 \x03(\v2\x12.ssi.socket.OptionR\aoptions\"W\n" +
+	"\bDatagram\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x16\n" +
+	"\x06sender\x18\x02 \x01(\x04R\x06sender\x12\x1f\n" +
+	"\vsender_name\x18\x03 \x01(\fR\n" +
+	"senderNameB\x12Z\x10ssi/vproc/socketb\x06proto3"
 
 var (
 	file_vproc_socket_socket_proto_rawDescOnce sync.Once
@@ -447,20 +696,24 @@ func file_vproc_socket_socket_proto_rawDescGZIP() []byte {
 	return file_vproc_socket_socket_proto_rawDescData
 }
 
-var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_vproc_socket_socket_proto_goTypes = []any{
 	(*State)(nil),      // 0: ssi.socket.State
 	(*Option)(nil),     // 1: ssi.socket.Option
 	(*Connection)(nil), // 2: ssi.socket.Connection
+	(*Unix)(nil),       // 3: ssi.socket.Unix
+	(*Datagram)(nil),   // 4: ssi.socket.Datagram
 }
 var file_vproc_socket_socket_proto_depIdxs = []int32{
 	1, // 0: ssi.socket.State.options:type_name -> ssi.socket.Option
 	2, // 1: ssi.socket.State.connection:type_name -> ssi.socket.Connection
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	4, // 2: ssi.socket.Unix.queue:type_name -> ssi.socket.Datagram
+	1, // 3: ssi.socket.Unix.options:type_name -> ssi.socket.Option
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_vproc_socket_socket_proto_init() }
@@ -475,7 +728,7 @@ func file_vproc_socket_socket_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_socket_socket_proto_rawDesc), len(file_vproc_socket_socket_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

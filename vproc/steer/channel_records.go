@@ -122,7 +122,7 @@ func (s *Steering) resumeEnd(e *recoveredEnd) error {
 		return s.serve(e.channelEnd, e.fds[0], e.fds[1])
 	case stored.Served != nil:
 		return s.resumeFile(e)
-	case stored.Owner && stored.Named.GetType() == unix.SOCK_DGRAM:
+	case stored.Owner && !stored.Named.listens():
 		return s.resumeSocket(e)
 	case stored.Owner:
 		return s.resumeLeft(e)
@@ -153,7 +153,7 @@ func (s *Steering) resumeForwarder(e *recoveredEnd) (err error) {
 	f.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err = cmp.Or(err, f.mapHandshake(e.channelEnd)); err != nil {
 		usock.CloseAll(e.fds[forwarderFiles:])
-	} else if f.Type == unix.SOCK_DGRAM {
+	} else if !f.listens() {
 		f.resumeDatagrams(e.fds[forwarderFiles:])
 	}
 	switch {

@@ -69,7 +69,9 @@ func (s *Steering) resumeSocket(e *recoveredEnd) error {
 
 // run serves the socket if its process has left, and then closes it.
 func (l *leftSocket) run(left bool) {
-	if left {
+	if left && l.stored.Named.vacates() {
+		l.vacate()
+	} else if left {
 		if err := l.serve(); err != nil {
 			l.s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
 		}

@@ -2,10 +2,8 @@ package steer
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -97,7 +95,7 @@ func (h *handshake) move(from, to int, name string, data []byte) error {
 	inode, _ := sys.Inode(from) // it is a socket
 	h.source.Store(inode)
 	send := func() error {
-		return h.sent.Send(to, data, rights, rawAddress(name), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		return h.sent.Send(to, data, rights, usock.Address(name), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 	}
 	err := send()
 	if errors.Is(err, unix.EMSGSIZE) && sys.OnThread(func() error { // this thread may have the rights of a user
@@ -134,16 +132,4 @@ func (h *handshake) settle(sources ...int) {
 		}
 	}
 	h.source.Store(0)
-}
-
-// rawAddress returns the struct sockaddr_un for a name, or nil for "".
-func rawAddress(name string) []byte {
-	if name == "" {
-		return nil
-	}
-	path := []byte(name)
-	if usock.Abstract(name) {
-		path[0] = 0
-	}
-	return slices.Concat(binary.NativeEndian.AppendUint16(nil, unix.AF_UNIX), path)
 }

@@ -41,6 +41,7 @@
 //	files.go                        regular files
 //	named.go                        named sockets; listener.go and datagrams.go implement the two kinds
 //	follow.go                       listeners on CFS, which migrate with the process
+//	web.go, vacate.go               a job's datagram sockets, bound sockets and pending connections
 //	flow.go, packet.go, tunnel.go   flows, packets and tunnels
 //
 // There is one goroutine per raw socket, UDP placeholder, tcpRelay, and end of a file or of a named socket's channel.

@@ -32,11 +32,22 @@ func listeningOf(fd int) *Listening {
 	}
 	defer func() { _ = unix.Close(file) }()
 	l := &Listening{File: string(special.AtHome(file))}
-	l.User, l.Group = usock.PeerOf(fd) // of a listener that is itself
-	if l.Groups, err = sys.PeerGroups(fd); err != nil || l.File == "" {
+	if l.User, l.Group, l.Groups, err = serverOf(fd); err != nil || l.File == "" {
 		return nil
 	}
 	return l
+}
+
+// serverOf returns whom the clients of a listener take for their peer, or the owner of another socket.
+func serverOf(fd int) (user, group uint32, groups []uint32, err error) {
+	if !usock.Listens(fd) {
+		var st unix.Stat_t
+		err = unix.Fstat(fd, &st)
+		return st.Uid, st.Gid, nil, err
+	}
+	user, group = usock.PeerOf(fd)
+	groups, err = sys.PeerGroups(fd)
+	return user, group, groups, err
 }
 
 // follow gives a substitute its name if it has none: the real one, or else a hidden one.
@@ -68,8 +79,8 @@ func (s *Steering) follow(f *forwarder) {
 	}
 	// One that it has left here before would be found when it is closed, and its connections would go round.
 	s.shutLeft(func(l *left) bool { return l.file == f.Follows.File })
-	if f.file, err = usock.FileOf(fd); err == nil && !usock.Listens(fd) { // that role has died just then
-		err = unix.Listen(fd, int(f.Backlog))
+	if f.file, err = usock.FileOf(fd); err == nil {
+		err = f.listen(fd) // that role may have died just then
 	}
 	if f.followed = true; err == nil {
 		err = special.SetHome(f.file, true)
@@ -90,7 +101,7 @@ func (f *forwarder) findHidden(fd int) bool {
 		_ = unix.Close(file)
 		return false
 	}
-	f.file, _ = file, unix.Listen(fd, int(f.Backlog)) // after a failure, the first connection ends the forwarder
+	f.file, _ = file, f.listen(fd) // after a failure, the first connection ends the forwarder
 	return true
 }
 

@@ -110,6 +110,7 @@ func (d *Departure) endLinks(left bool) {
 type linkedFile struct {
 	position int // among all results
 	fd       int
+	member   *socket.Unix // nil unless it is in a web
 }
 
 // reopenLink is Reopen for a file with a link.
@@ -124,7 +125,12 @@ func (a *Arrival) reopenLink(f *File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	a.linked = append(a.linked, linkedFile{len(a.sockets) + len(a.linked), fd})
+	return a.addLinked(fd, f.Member)
+}
+
+// addLinked takes a result of Reopen, and returns a copy.
+func (a *Arrival) addLinked(fd int, member *socket.Unix) (int, error) {
+	a.linked = append(a.linked, linkedFile{len(a.sockets) + len(a.linked), fd, member})
 	return dup(fd)
 }
 

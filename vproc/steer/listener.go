@@ -42,6 +42,7 @@ type handshakeState struct {
 	heard             [3]byte       // the start of the last message that was received
 	started, followed atomic.Bool   // only on the node of the real socket
 	source            atomic.Uint64 // the inode of the socket from which a datagram is being moved, or 0
+	omitted           atomic.Uint64 // the steps of leftSocket.omit that are done, two for each datagram
 }
 
 func (h *handshake) mapHandshake(e *channelEnd) (err error) {
@@ -163,9 +164,16 @@ func (s *Steering) passConnection(conn int, l *left) error {
 	if err != nil {
 		return err
 	}
-	if inode == l.stored.Connection {
+	if named := l.stored.Named; named.Omitted > 0 && inode != l.stored.Dropped { // the target has made it again
+		named.Omitted, l.stored.Dropped = named.Omitted-1, inode
+		s.warnLost(l.save())
+	}
+	switch inode {
+	case l.stored.Dropped:
+		return nil
+	case l.stored.Connection:
 		s.expectClaim(l.stored.Message)
-	} else {
+	default:
 		err = socket.ErrBusy
 	}
 	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {

@@ -74,12 +74,11 @@ func (f *forwarder) close() {
 // TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
 func (d *Departure) TakeNamed(fd int, onCFS bool) ([]byte, error) {
 	f := d.haltForwarder(fd)
-	if f == nil {
-		return d.keepNamed(fd, onCFS)
-	}
 	named, err := namedOf(fd)
 	switch {
 	case err != nil:
+	case f == nil:
+		return d.keepNamed(fd, d.pid, onCFS, &File{Named: named})
 	case named.Type == unix.SOCK_DGRAM:
 		err = f.describeDatagrams(fd, named)
 	case sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:
@@ -106,17 +105,18 @@ func namedOf(fd int) (*Named, error) {
 		cmp.Or(err, failed, refusal)
 }
 
-// keepNamed describes the real socket, which is not touched unless the process leaves.
-func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
-	named, err := namedOf(fd)
-	user, failed := userOf(d.pid)
-	if err = cmp.Or(err, failed); err != nil {
+// keepNamed describes the real socket, which is not touched unless the process leaves. pid has the socket.
+func (d *Departure) keepNamed(fd, pid int, onCFS bool, f *File) ([]byte, error) {
+	named := f.Named
+	user, err := userOf(pid)
+	if err != nil {
 		return nil, err
 	}
-	if onCFS && named.Type != unix.SOCK_DGRAM {
+	follows := named.listens() || named.vacates()
+	if follows && onCFS && (!d.Detach || !hasHiddenFile(fd, pid)) {
 		named.Follows = listeningOf(fd)
-	} else if d.Detach && named.Type != unix.SOCK_DGRAM {
-		if named.Follows, err = rebindingOf(fd, d.pid, named); err != nil {
+	} else if follows && d.Detach {
+		if named.Follows, err = rebindingOf(fd, pid, named); err != nil {
 			return nil, err
 		}
 	}
@@ -128,19 +128,19 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	kept, err := dup(fd)
 	var description []byte
 	if err = cmp.Or(err, roomForMessages(channel[0]), roomForMessages(channel[1])); err == nil {
-		description, err = d.take(channel[1], true, false, &File{Named: named})
+		description, err = d.take(channel[1], true, false, f)
 	}
 	if err != nil {
 		usock.CloseAll([]int{kept, channel[0]})
 		return nil, err
-	} else if named.Type != unix.SOCK_DGRAM {
+	} else if named.listens() {
 		return description, d.keepListener(named, kept, channel[0])
 	}
 	return description, d.keepSocket(named, kept, channel[0], user)
 }
 
-// reopenNamed takes the substitute of a channel, and returns that of the socket.
-func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
+// reopenNamed takes the substitute of a channel, and returns that of the socket. member may be nil.
+func (a *Arrival) reopenNamed(named *Named, member *socket.Unix, channel int) (fd int, err error) {
 	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1,
 		client: -1, uid: a.uid, unread: queue{-1, -1}, answers: queue{-1, -1}}
 	a.forwarders, fd = append(a.forwarders, f), -1
@@ -149,7 +149,11 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 		return -1, err
 	}
 	open := func() (err error) {
-		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {
+		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err != nil {
+			return err
+		} else if member != nil {
+			fd, err = a.openMember(member)
+		} else {
 			fd, err = unix.Socket(unix.AF_UNIX, int(named.Type)|unix.SOCK_CLOEXEC, 0)
 		}
 		return err
@@ -157,7 +161,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 	switch {
 	case named.rebinds():
 		err = cmp.Or(a.s.checkRebind(named), open())
-	case usock.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM:
+	case member == nil && (usock.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM):
 		err = sys.Apart(sys.Credentials{}, open)
 	default:
 		err = open()
@@ -183,7 +187,7 @@ func (f *forwarder) prepare(fd int) (err error) {
 	f.inode, errs[1] = sys.Inode(fd)
 	f.watch, errs[2] = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	f.alarm, errs[3] = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	if err = cmp.Or(errs[:]...); err == nil && f.Type == unix.SOCK_DGRAM {
+	if err = cmp.Or(errs[:]...); err == nil && !f.listens() {
 		err = f.loadDatagrams()
 	}
 	return cmp.Or(err, socket.SetOptions(fd, f.Options),
@@ -192,10 +196,20 @@ func (f *forwarder) prepare(fd int) (err error) {
 
 // hide gives the substitute its name, where nobody else finds it.
 func (f *forwarder) hide(fd int) (err error) {
-	if f.file, err = usock.Name(fd, string(f.Name)); err == nil && f.Type != unix.SOCK_DGRAM {
-		err = unix.Listen(fd, int(f.Backlog))
+	if f.file, err = usock.Name(fd, string(f.Name)); err == nil {
+		err = f.listen(fd)
 	}
 	return err
+}
+
+func (n *Named) listens() bool { return n.GetType() != unix.SOCK_DGRAM && !n.vacates() }
+
+// listen makes the substitute of a listener listen.
+func (f *forwarder) listen(fd int) error {
+	if !f.listens() || usock.Listens(fd) {
+		return nil
+	}
+	return unix.Listen(fd, int(f.Backlog))
 }
 
 // socket makes one beside the substitute, which can connect to that.
@@ -253,9 +267,12 @@ func (s *Steering) startForwarder(f *forwarder) {
 	s.wg.Go(func() {
 		v, room := goOn, make([]byte, maxMessage)
 		for v == goOn {
-			if f.Type == unix.SOCK_DGRAM {
+			switch {
+			case f.vacates():
+				v = s.forwardLate(f, room)
+			case f.Type == unix.SOCK_DGRAM:
 				v = s.forwardDatagrams(f, room)
-			} else {
+			default:
 				v = s.forwardConnection(f, room)
 			}
 		}
@@ -283,7 +300,7 @@ func (d *Departure) haltForwarder(fd int) *forwarder {
 	}
 	d.s.mu.Lock()
 	f := d.s.forwarders[inode]
-	if f != nil && (f.followed || f.Linked && !movesLinks) {
+	if f != nil && (f.followed || f.vacates() || f.Linked && !movesLinks) {
 		f = nil
 	} else if delete(d.s.forwarders, inode); f != nil {
 		ring(f.alarm)

@@ -17,7 +17,6 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
-	"ssi/internal/sys"
 	"ssi/internal/usock"
 )
 
@@ -31,9 +30,8 @@ const vacateTime = time.Second
 // rebindingOf describes a listener of a process that is not on CFS.
 func rebindingOf(fd, pid int, named *Named) (*Listening, error) {
 	r := api.Rebinding{Name: named.Name, Type: int(named.Type), Backlog: int(named.Backlog), Server: pid}
-	r.User, r.Group = usock.PeerOf(fd)
 	var err error
-	if r.Groups, err = sys.PeerGroups(fd); err == nil && !usock.Abstract(string(named.Name)) {
+	if r.User, r.Group, r.Groups, err = serverOf(fd); err == nil && !usock.Abstract(string(named.Name)) {
 		r.File, err = socketFileOf(fd, pid)
 	}
 	if err != nil {
@@ -138,10 +136,8 @@ func (s *Steering) rebind(f *forwarder, fd int) error {
 		file, _ := usock.Name(fd, hidden) // fails if iod has bound the socket after all
 		_ = unix.Close(file)
 	}
-	if !usock.Listens(fd) {
-		if err := unix.Listen(fd, int(f.Backlog)); err != nil {
-			return errors.Join(failed, err)
-		}
+	if err := f.listen(fd); err != nil {
+		return errors.Join(failed, err)
 	}
 	if f.file, _ = usock.FileOf(fd); reachable && isHidden(f.file, r.Server) {
 		return errors.Join(errors.New("its clients must still connect on the previous node"), failed)
@@ -152,12 +148,19 @@ func (s *Steering) rebind(f *forwarder, fd int) error {
 
 // freeName is leaveHome for a listener with a node-local name. The connections in its queue are still passed on.
 func (s *Steering) freeName(l *left) {
-	if r, _ := l.stored.Named.rebinding(); r.File != nil && !l.followed.Load() {
+	if !l.followed.Load() {
+		s.unlinkFile(l.stored.Named)
+	}
+	l.followed.Store(true)
+	_ = unix.Shutdown(l.listener, unix.SHUT_RD) // it is a socket
+}
+
+// unlinkFile removes the node-local file of a socket that has left, if it has one.
+func (s *Steering) unlinkFile(named *Named) {
+	if r, _ := named.rebinding(); r.File != nil {
 		if err := s.askIOD(api.MethodSocketUnlink, r.File); err != nil && s.ctx.Err() == nil {
 			s.c.Log.Warn("cannot remove the file of a socket that has moved", "op", "steer",
 				"name", string(r.File.Path), "err", err)
 		}
 	}
-	l.followed.Store(true)
-	_ = unix.Shutdown(l.listener, unix.SHUT_RD) // it is a socket
 }

@@ -36,6 +36,7 @@ type File struct {
 	Link       *relaypb.Handover      `protobuf:"bytes,6,opt,name=link,proto3" json:"link,omitempty"`             // the relay is a link, and there is no socket
 	// Replaces socket if that is detached, so that a release which would forward its packets refuses it.
 	Detached      *socket.State `protobuf:"bytes,7,opt,name=detached,proto3" json:"detached,omitempty"`
+	Member        *socket.Unix  `protobuf:"bytes,8,opt,name=member,proto3" json:"member,omitempty"` // alone, or with named if others can find it; see web.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -119,18 +120,26 @@ func (x *File) GetDetached() *socket.State {
 	return nil
 }
 
+func (x *File) GetMember() *socket.Unix {
+	if x != nil {
+		return x.Member
+	}
+	return nil
+}
+
 // Named is a socket of unix(7) that others find.
 type Named struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`  // "@" is before an abstract one
-	Type          int32                  `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"` // it listens, unless it is of datagrams
-	Backlog       int32                  `protobuf:"varint,3,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`        // "@" is before an abstract one
+	Type          int32                  `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`       // it listens, unless it is of datagrams
+	Backlog       int32                  `protobuf:"varint,3,opt,name=backlog,proto3" json:"backlog,omitempty"` // -1: see vacate.go
 	Options       []*socket.Option       `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty"`
-	Senders       [][]byte               `protobuf:"bytes,5,rep,name=senders,proto3" json:"senders,omitempty"` // the names that the process can answer to
-	Unread        [][]byte               `protobuf:"bytes,6,rep,name=unread,proto3" json:"unread,omitempty"`   // messages of its channel on their way to the process
-	Answers       [][]byte               `protobuf:"bytes,7,rep,name=answers,proto3" json:"answers,omitempty"` // and on their way from it
-	Follows       *Listening             `protobuf:"bytes,8,opt,name=follows,proto3" json:"follows,omitempty"` // if set, the substitute may take the place of the real one
-	Linked        bool                   `protobuf:"varint,9,opt,name=linked,proto3" json:"linked,omitempty"`  // its channel is a link, and so can pass descriptors and the links of connections
+	Senders       [][]byte               `protobuf:"bytes,5,rep,name=senders,proto3" json:"senders,omitempty"`   // the names that the process can answer to
+	Unread        [][]byte               `protobuf:"bytes,6,rep,name=unread,proto3" json:"unread,omitempty"`     // messages of its channel on their way to the process
+	Answers       [][]byte               `protobuf:"bytes,7,rep,name=answers,proto3" json:"answers,omitempty"`   // and on their way from it
+	Follows       *Listening             `protobuf:"bytes,8,opt,name=follows,proto3" json:"follows,omitempty"`   // if set, the substitute may take the place of the real one
+	Linked        bool                   `protobuf:"varint,9,opt,name=linked,proto3" json:"linked,omitempty"`    // its channel is a link, and so can pass descriptors and the links of connections
+	Omitted       uint32                 `protobuf:"varint,10,opt,name=omitted,proto3" json:"omitted,omitempty"` // how many of its first datagrams or connections the target restores by itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +235,13 @@ func (x *Named) GetLinked() bool {
 		return x.Linked
 	}
 	return false
+}
+
+func (x *Named) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
 }
 
 // Listening is a listener that follows its process: one on CFS, or one with a node-local name in a job.
@@ -508,16 +524,17 @@ func (x *Substitute) GetPackets() bool {
 
 // Transit is a stored Departure or Arrival.
 type Transit struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                        // of a departure; -1 if it has a connection
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                         // of an arrival
-	Files         []*File                `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                     // the owner is 0 for this node
-	Relays        []uint64               `protobuf:"fixed64,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`          // see StoredRelay
-	Substitutes   []uint32               `protobuf:"varint,5,rep,packed,name=substitutes,proto3" json:"substitutes,omitempty"` // the indexes of the files that have one; these are stored after the sockets
-	Connection    uint64                 `protobuf:"varint,6,opt,name=connection,proto3" json:"connection,omitempty"`          // as in StoredEnd, if this passes on a connection instead of a process
-	Links         []uint64               `protobuf:"fixed64,7,rep,packed,name=links,proto3" json:"links,omitempty"`
-	Target        uint32                 `protobuf:"varint,8,opt,name=target,proto3" json:"target,omitempty"`        // of a departure
-	Linked        []uint32               `protobuf:"varint,9,rep,packed,name=linked,proto3" json:"linked,omitempty"` // see linkedFile; these are stored after the substitutes
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Pid           int32                   `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`                        // of a departure; -1 if it has a connection
+	Key           []byte                  `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                         // of an arrival
+	Files         []*File                 `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                     // the owner is 0 for this node
+	Relays        []uint64                `protobuf:"fixed64,4,rep,packed,name=relays,proto3" json:"relays,omitempty"`          // see StoredRelay
+	Substitutes   []uint32                `protobuf:"varint,5,rep,packed,name=substitutes,proto3" json:"substitutes,omitempty"` // the indexes of the files that have one; these are stored after the sockets
+	Connection    uint64                  `protobuf:"varint,6,opt,name=connection,proto3" json:"connection,omitempty"`          // as in StoredEnd, if this passes on a connection instead of a process
+	Links         []uint64                `protobuf:"fixed64,7,rep,packed,name=links,proto3" json:"links,omitempty"`
+	Target        uint32                  `protobuf:"varint,8,opt,name=target,proto3" json:"target,omitempty"`                                                                              // of a departure
+	Linked        []uint32                `protobuf:"varint,9,rep,packed,name=linked,proto3" json:"linked,omitempty"`                                                                       // see linkedFile; these are stored after the substitutes
+	Members       map[uint32]*socket.Unix `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by the values of linked
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -615,6 +632,13 @@ func (x *Transit) GetLinked() []uint32 {
 	return nil
 }
 
+func (x *Transit) GetMembers() map[uint32]*socket.Unix {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
 // StoredEnd is one end of the channel of a served file or a named listener.
 type StoredEnd struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -633,6 +657,7 @@ type StoredEnd struct {
 	Followed      bool                   `protobuf:"varint,13,opt,name=followed,proto3" json:"followed,omitempty"`     // the substitute has become the real listener
 	Connection    uint64                 `protobuf:"varint,14,opt,name=connection,proto3" json:"connection,omitempty"` // the inode of the connection that is being passed on; storing it commits its relay
 	Message       []byte                 `protobuf:"bytes,15,opt,name=message,proto3" json:"message,omitempty"`        // is to be sent for that connection
+	Dropped       uint64                 `protobuf:"varint,16,opt,name=dropped,proto3" json:"dropped,omitempty"`       // the inode of the last connection that was subtracted from Named.omitted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -770,6 +795,13 @@ func (x *StoredEnd) GetMessage() []byte {
 		return x.Message
 	}
 	return nil
+}
+
+func (x *StoredEnd) GetDropped() uint64 {
+	if x != nil {
+		return x.Dropped
+	}
+	return 0
 }
 
 // StoredRelay is the constant part of a relay. The rest is in its journal.
@@ -974,7 +1006,7 @@ var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xa9\x02\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xd3\x02\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
@@ -984,7 +1016,8 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\x12&\n" +
 	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\x12'\n" +
 	"\x04link\x18\x06 \x01(\v2\x13.ssi.relay.HandoverR\x04link\x12-\n" +
-	"\bdetached\x18\a \x01(\v2\x11.ssi.socket.StateR\bdetached\"\x8b\x02\n" +
+	"\bdetached\x18\a \x01(\v2\x11.ssi.socket.StateR\bdetached\x12(\n" +
+	"\x06member\x18\b \x01(\v2\x10.ssi.socket.UnixR\x06member\"\xa5\x02\n" +
 	"\x05Named\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
@@ -994,7 +1027,9 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
 	"\aanswers\x18\a \x03(\fR\aanswers\x12.\n" +
 	"\afollows\x18\b \x01(\v2\x14.ssi.steer.ListeningR\afollows\x12\x16\n" +
-	"\x06linked\x18\t \x01(\bR\x06linked\"\x7f\n" +
+	"\x06linked\x18\t \x01(\bR\x06linked\x12\x18\n" +
+	"\aomitted\x18\n" +
+	" \x01(\rR\aomitted\"\x7f\n" +
 	"\tListening\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\rR\x04user\x12\x14\n" +
@@ -1020,7 +1055,7 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\tpeer_name\x18\n" +
 	" \x01(\fR\bpeerName\x12,\n" +
 	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
-	"\apackets\x18\f \x01(\bR\apackets\"\xf4\x01\n" +
+	"\apackets\x18\f \x01(\bR\apackets\"\xfd\x02\n" +
 	"\aTransit\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12%\n" +
@@ -1032,7 +1067,12 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"connection\x12\x14\n" +
 	"\x05links\x18\a \x03(\x06R\x05links\x12\x16\n" +
 	"\x06target\x18\b \x01(\rR\x06target\x12\x16\n" +
-	"\x06linked\x18\t \x03(\rR\x06linked\"\x98\x03\n" +
+	"\x06linked\x18\t \x03(\rR\x06linked\x129\n" +
+	"\amembers\x18\n" +
+	" \x03(\v2\x1f.ssi.steer.Transit.MembersEntryR\amembers\x1aL\n" +
+	"\fMembersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12&\n" +
+	"\x05value\x18\x02 \x01(\v2\x10.ssi.socket.UnixR\x05value:\x028\x01\"\xb2\x03\n" +
 	"\tStoredEnd\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05relay\x18\x02 \x01(\x06R\x05relay\x12\x18\n" +
@@ -1051,7 +1091,8 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
 	"connection\x18\x0e \x01(\x04R\n" +
 	"connection\x12\x18\n" +
-	"\amessage\x18\x0f \x01(\fR\amessage\"\xa7\x01\n" +
+	"\amessage\x18\x0f \x01(\fR\amessage\x12\x18\n" +
+	"\adropped\x18\x10 \x01(\x04R\adropped\"\xa7\x01\n" +
 	"\vStoredRelay\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x12\x12\n" +
@@ -1080,7 +1121,7 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),             // 0: ssi.steer.File
 	(*Named)(nil),            // 1: ssi.steer.Named
@@ -1092,30 +1133,35 @@ var file_vproc_steer_steer_proto_goTypes = []any{
 	(*StoredRelay)(nil),      // 7: ssi.steer.StoredRelay
 	(*SavedRoutes)(nil),      // 8: ssi.steer.SavedRoutes
 	(*SavedRoute)(nil),       // 9: ssi.steer.SavedRoute
-	(*socket.State)(nil),     // 10: ssi.socket.State
-	(*relaypb.Handover)(nil), // 11: ssi.relay.Handover
-	(*socket.Option)(nil),    // 12: ssi.socket.Option
+	nil,                      // 10: ssi.steer.Transit.MembersEntry
+	(*socket.State)(nil),     // 11: ssi.socket.State
+	(*relaypb.Handover)(nil), // 12: ssi.relay.Handover
+	(*socket.Unix)(nil),      // 13: ssi.socket.Unix
+	(*socket.Option)(nil),    // 14: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	10, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	11, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
 	4,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
 	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	11, // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
-	10, // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
-	12, // 6: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	2,  // 7: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	12, // 8: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	0,  // 9: ssi.steer.Transit.files:type_name -> ssi.steer.File
-	3,  // 10: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
-	1,  // 11: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
-	9,  // 12: ssi.steer.SavedRoutes.routes:type_name -> ssi.steer.SavedRoute
-	10, // 13: ssi.steer.SavedRoute.placeholder:type_name -> ssi.socket.State
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	12, // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
+	11, // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
+	13, // 6: ssi.steer.File.member:type_name -> ssi.socket.Unix
+	14, // 7: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	2,  // 8: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	14, // 9: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0,  // 10: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	10, // 11: ssi.steer.Transit.members:type_name -> ssi.steer.Transit.MembersEntry
+	3,  // 12: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
+	1,  // 13: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
+	9,  // 14: ssi.steer.SavedRoutes.routes:type_name -> ssi.steer.SavedRoute
+	11, // 15: ssi.steer.SavedRoute.placeholder:type_name -> ssi.socket.State
+	13, // 16: ssi.steer.Transit.MembersEntry.value:type_name -> ssi.socket.Unix
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -1129,7 +1175,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -51,8 +51,11 @@ func (a *Arrival) store(t *Transit) (err error) {
 			t.Substitutes, fds = append(t.Substitutes, uint32(i)), append(fds, in.substitute)
 		}
 	}
+	t.Members = map[uint32]*socket.Unix{}
 	for _, f := range a.linked {
-		t.Linked, fds = append(t.Linked, uint32(f.position)), append(fds, f.fd)
+		if t.Linked, fds = append(t.Linked, uint32(f.position)), append(fds, f.fd); f.member != nil {
+			t.Members[uint32(f.position)] = f.member
+		}
 	}
 	a.record, err = a.s.storeTransit(t, fds)
 	return err
@@ -142,7 +145,7 @@ func (found *recovery) addArrival(a *Arrival, t *Transit, fds []int) (err error)
 		found.arriving[l.Number()] = a
 	}
 	for i, position := range t.Linked {
-		f := linkedFile{int(position), fds[len(t.Files)+len(t.Substitutes)+i]}
+		f := linkedFile{int(position), fds[len(t.Files)+len(t.Substitutes)+i], t.Members[position]}
 		a.linked, a.recovered = append(a.linked, f), slices.Insert(a.recovered, f.position, f.fd)
 	}
 	return err
