@@ -184,12 +184,48 @@ def pending():
             expect("further connections", select.select([listener], [], [], 0)[0], [])
 
 
+@case
+def unconnected():
+    while True:
+        with new() as s:
+            s.shutdown(socket.SHUT_WR)
+            yield
+            expect("shutdown", error_of(s.sendto, b"x", socket.MSG_NOSIGNAL, path("server")), "EPIPE")
+
+
+def accepted():
+    """Connections keep their names, and each end's user. One client has exited. This case begins as root."""
+    ends = []
+    for name, kind in (path("accepted"), SOCK_STREAM), (ABSTRACT + b"accepted", SOCK_SEQPACKET):
+        with new(name, kind) as listener:
+            listener.listen()
+            if kind == SOCK_STREAM:
+                os.chmod(name, 0o777)
+            os.seteuid(USER)
+            ends += new("", kind, name), listener.accept()[0]
+            ends[-2].send(b"x")
+            os.seteuid(0)
+            ends += new(None, kind, name), listener.accept()[0]
+            if (child := os.fork()) == 0:
+                os.seteuid(USER + 1), new(None, kind, name), os._exit(0)
+            os.waitpid(child, 0)
+            ends.append(listener.accept()[0])
+    os.unlink(path("accepted"))
+    before = names(*ends), [peer(s) for s in ends]
+    while True:
+        yield
+        expect("connections", (names(*ends), [peer(s) for s in ends]), before)
+        expect("data", ends[1].recv(9, socket.MSG_PEEK), b"x")
+        expect("client", struct.unpack("3i", ends[-1].getsockopt(SOL_SOCKET, socket.SO_PEERCRED, 12))[0], child)
+
+
 def job():
     os.makedirs(DIRECTORY)
     os.chown(DIRECTORY, USER, USER)
+    next(early := accepted())
     os.setgroups([]), os.setgid(USER), os.setuid(USER)
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-    running, done = [f() for f in cases], os.getpid()
+    running, done = [early] + [f() for f in cases], os.getpid()
     while True:
         for steps in running:
             try:

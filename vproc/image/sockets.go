@@ -15,9 +15,9 @@ import (
 
 func isSocket(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFSOCK }
 
-// A socket is one of unix(7) without a name whose peer, if it has one, is the process's, too. Values are its inode,
-// its type, the inode of its peer or one of the following, how it is shut down, and user and group of that peer;
-// Pieces is what it has received.
+// A socket is one of unix(7) that nobody can find by a name, and whose peer, if it has one, is the process's, too.
+// Values are its inode, its type, the inode of its peer or one of the following, how it is shut down, user and group
+// of that peer, and in a job its PID. Pieces is what it has received, Path its name, and Data that of its peer.
 const kindSocket, unconnected, peerClosed = "socket", 0, 1
 
 func describeSocket(s *Snapshot, f *openFile) error {
@@ -33,7 +33,8 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	}
 	kind, failed := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE)
 	_, alone := unix.Getpeername(f.own)
-	switch name, peerName := usock.Names(f.own); {
+	name, peerName := usock.Names(f.own)
+	switch {
 	case err != nil || failed != nil:
 		return cmp.Or(err, failed)
 	case name != "" && alone != nil:
@@ -48,9 +49,17 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		if peer, shut, err = s.peerOf(f); err != nil {
 			return s.leaveSocket(f, err)
 		}
+	} else {
+		d, _ := usock.Diagnose(f.own) // it fails without the module unix_diag
+		shut = uint64(d.Shutdown)
 	}
 	user, group := usock.PeerOf(f.own)
 	f.Values = []uint64{f.stat.Ino, uint64(kind), peer, shut, uint64(user), uint64(group)}
+	f.Path, f.Data = []byte(name), []byte(peerName)
+	// Only a job's tasks all exist before any is restored. In a group, Join could take the PID of a later member.
+	if c, err := unix.GetsockoptUcred(f.own, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && s.InJob() {
+		f.Values = append(f.Values, uint64(c.Pid))
+	}
 	f.Options, err = socket.Options(f.own)
 	if err := cmp.Or(sharedWith(s.sharer(f)), err); err != nil || peer == unconnected {
 		return err
@@ -123,12 +132,17 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 		if err != nil {
 			return -1, err
 		}
-		return fd, socket.SetOptions(fd, f.Options)
+		return fd, finishSocket(fd, f)
 	}
 	if ends, made := r.pairs[inode]; made {
 		return ends[0], nil
 	}
-	ends, err := usock.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]), false)
+	own := f.peerEnd() // unless the peer can tell
+	if i := slices.IndexFunc(r.Files, func(o *File) bool { return o.isConnected() && o.Values[0] == peer }); i >= 0 {
+		own = r.Files[i].peerEnd()
+	}
+	own.Name = string(f.Path)
+	ends, err := usock.Join(kind, own, f.peerEnd())
 	if err != nil {
 		return -1, err
 	}
@@ -137,19 +151,36 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 	return ends[0], nil
 }
 
+func (f *File) isConnected() bool {
+	return (f.Kind == kindSocket || f.Kind == kindCarrier) && len(f.Values) >= 6 && f.Values[2] != unconnected
+}
+
+// peerEnd returns what a connected socket knows about its peer.
+func (f *File) peerEnd() usock.End {
+	e := usock.End{Name: string(f.Data), User: uint32(f.Values[4]), Group: uint32(f.Values[5])}
+	if len(f.Values) > 6 {
+		e.PID = int(f.Values[6])
+	}
+	return e
+}
+
+// finishSocket gives a socket its options, and shuts it down as it was.
+func finishSocket(fd int, f *File) error {
+	err := socket.SetOptions(fd, f.Options)
+	if f.Values[3] != 0 {
+		err = cmp.Or(err, unix.Shutdown(fd, int(f.Values[3])-1)) // RCV_SHUTDOWN is SHUT_RD + 1, and so on
+	}
+	return err
+}
+
 // fillSockets gives the connected ones what they had received, and then what would be in the way of that.
 func (r *Restorer) fillSockets() (err error) {
-	connected := slices.DeleteFunc(slices.Clone(r.Files), func(f *File) bool {
-		return f.Kind != kindSocket && f.Kind != kindCarrier || f.Values[2] == unconnected
-	})
+	connected := slices.DeleteFunc(slices.Clone(r.Files), func(f *File) bool { return !f.isConnected() })
 	for _, f := range connected {
 		err = cmp.Or(err, r.sendAll(r.pairs[f.Values[0]][1], f))
 	}
 	for _, f := range connected {
-		fd := r.pairs[f.Values[0]][0]
-		if err = cmp.Or(err, socket.SetOptions(fd, f.Options)); f.Values[3] != 0 {
-			err = cmp.Or(err, unix.Shutdown(fd, int(f.Values[3])-1)) // RCV_SHUTDOWN is SHUT_RD + 1, and so on
-		}
+		err = cmp.Or(err, finishSocket(r.pairs[f.Values[0]][0], f))
 	}
 	if err != nil {
 		return fmt.Errorf("restore its socket queues: %w", err)
