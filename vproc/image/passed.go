@@ -50,7 +50,7 @@ func (s *Snapshot) peek(f *openFile) error {
 	if usock.Listens(own) { // they are for connections that wait
 		return nil
 	}
-	messages, err := usock.Peek(own)
+	messages, err := s.peekQueue(own)
 	for _, m := range messages {
 		s.held = append(s.held, m.Files...)
 	}

@@ -68,11 +68,25 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		f.Kind = kindCarrier
 		return nil
 	}
-	messages, err := usock.Peek(f.own)
+	messages, err := s.peekQueue(f.own)
 	for _, m := range messages {
 		f.Pieces = append(f.Pieces, m.Data)
 	}
 	return err
+}
+
+// peekChecker is a Keeper that remembers earlier snapshots; see steer.Departure.CheckPeek.
+type peekChecker interface {
+	CheckPeek(fd int, messages []usock.Message) error
+}
+
+// peekQueue is like usock.Peek, but fails if the result is known to be incomplete.
+func (s *Snapshot) peekQueue(fd int) ([]usock.Message, error) {
+	messages, err := usock.Peek(fd)
+	if checker, is := s.keeper.(peekChecker); is && err == nil {
+		err = checker.CheckPeek(fd, messages)
+	}
+	return messages, err
 }
 
 // leaveNamed is for one of unix(7) that has a name, and no peer.

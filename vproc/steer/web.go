@@ -67,11 +67,30 @@ func (s *Steering) checkNoneEmpty(fd int, u *socket.Unix) error {
 	if readable && first == 0 || len(u.Queue) > 0 && s.withEmpty[u.Inode] ||
 		slices.ContainsFunc(u.Queue, func(d *socket.Datagram) bool { return len(d.Data) == 0 }) {
 		s.withEmpty[u.Inode] = true
-		return fmt.Errorf("the socket has an empty datagram; %w", socket.ErrBusy)
+		return errEmpty
 	}
 	delete(s.withEmpty, u.Inode)
 	return nil
 }
+
+// CheckPeek fails if the result of usock.Peek may lack an empty datagram that an earlier one has shown.
+func (d *Departure) CheckPeek(fd int, messages []usock.Message) error {
+	inode, _ := sys.Inode(fd) // it is a socket
+	s := d.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.withEmpty[inode] && sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:
+		return errEmpty
+	case slices.ContainsFunc(messages, func(m usock.Message) bool { return len(m.Data) == 0 }):
+		s.withEmpty[inode] = true
+	default:
+		delete(s.withEmpty, inode)
+	}
+	return nil
+}
+
+var errEmpty = fmt.Errorf("the socket has an empty datagram; %w", socket.ErrBusy)
 
 // describeClient notes who has made a pending connection. The kernel tells that only after accept(2).
 func describeClient(fd, pid int, u *socket.Unix) error {
