@@ -123,6 +123,7 @@ type Process struct {
 	FutureLocks      uint32                 `protobuf:"varint,75,opt,name=future_locks,json=futureLocks,proto3" json:"future_locks,omitempty"`                // from version 5 on: flags of mlockall(2)
 	RemovedDirectory uint32                 `protobuf:"varint,76,opt,name=removed_directory,json=removedDirectory,proto3" json:"removed_directory,omitempty"` // from version 5 on: the inode of its working directory, if that has been removed
 	Template         *Template              `protobuf:"bytes,90,opt,name=template,proto3" json:"template,omitempty"`                                          // see template.go
+	Typed            *Pty                   `protobuf:"bytes,111,opt,name=typed,proto3" json:"typed,omitempty"`                                               // the unread input of a command's terminal: see typed.go
 	Origin           uint32                 `protobuf:"varint,110,opt,name=origin,proto3" json:"origin,omitempty"`                                            // only in a job: see origin.go
 	DirectoryNumber  uint64                 `protobuf:"varint,91,opt,name=directory_number,json=directoryNumber,proto3" json:"directory_number,omitempty"`    // the inode number of its working directory, if that is on CFS
 	EndedDirectory   bool                   `protobuf:"varint,92,opt,name=ended_directory,json=endedDirectory,proto3" json:"ended_directory,omitempty"`       // from version 5 on: its working directory is in /proc, and that process has exited
@@ -478,6 +479,13 @@ func (x *Process) GetRemovedDirectory() uint32 {
 func (x *Process) GetTemplate() *Template {
 	if x != nil {
 		return x.Template
+	}
+	return nil
+}
+
+func (x *Process) GetTyped() *Pty {
+	if x != nil {
+		return x.Typed
 	}
 	return nil
 }
@@ -1683,7 +1691,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\x89\x10\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xaf\x10\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1735,7 +1743,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\akeyring\x18J \x01(\x0e2\x12.ssi.image.KeyringR\akeyring\x12!\n" +
 	"\ffuture_locks\x18K \x01(\rR\vfutureLocks\x12+\n" +
 	"\x11removed_directory\x18L \x01(\rR\x10removedDirectory\x12/\n" +
-	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x12\x16\n" +
+	"\btemplate\x18Z \x01(\v2\x13.ssi.image.TemplateR\btemplate\x12$\n" +
+	"\x05typed\x18o \x01(\v2\x0e.ssi.image.PtyR\x05typed\x12\x16\n" +
 	"\x06origin\x18n \x01(\rR\x06origin\x12)\n" +
 	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x12'\n" +
 	"\x0fended_directory\x18\\ \x01(\bR\x0eendedDirectory\x1a:\n" +
@@ -1949,22 +1958,23 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	5,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
 	2,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
-	11, // 17: ssi.image.Template.areas:type_name -> ssi.image.Area
-	21, // 18: ssi.image.Template.inodes:type_name -> ssi.image.Inode
-	7,  // 19: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	8,  // 20: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	19, // 21: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	3,  // 22: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	20, // 23: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	10, // 24: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
-	23, // 25: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	3,  // 26: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	12, // 27: ssi.image.Area.aio:type_name -> ssi.image.AioRing
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	5,  // 17: ssi.image.Process.typed:type_name -> ssi.image.Pty
+	11, // 18: ssi.image.Template.areas:type_name -> ssi.image.Area
+	21, // 19: ssi.image.Template.inodes:type_name -> ssi.image.Inode
+	7,  // 20: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	8,  // 21: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	19, // 22: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	3,  // 23: ssi.image.Thread.policy:type_name -> ssi.image.Policy
+	20, // 24: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	10, // 25: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
+	23, // 26: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	3,  // 27: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	12, // 28: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }

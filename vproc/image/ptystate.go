@@ -10,7 +10,6 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 )
 
 // Linux cannot peek at the queues of a terminal. takeState therefore reads them and puts them back, while all
@@ -37,9 +36,8 @@ func (p *Pty) takeState(master, slave int) error {
 		return errors.New("the terminal has a special line discipline")
 	}
 	p.Modes, p.Size, p.Packets, p.Exclusive = inject.Bytes(modes), inject.Bytes(size), packets != 0, exclusive != 0
-	readable(slave)
-	if unread, _ := unix.IoctlGetInt(slave, unix.TIOCINQ); unread > maxInput {
-		return fmt.Errorf("the terminal's input queue is full; %w", socket.ErrBusy)
+	if err := checkInputRoom(slave); err != nil {
+		return err
 	}
 	err := errors.Join(setPackets(master, false), p.takeInput(slave, *modes), p.takeOutput(master))
 	p.OutputStopped = sys.Events(slave, unix.POLLOUT)&unix.POLLOUT == 0
@@ -104,18 +102,24 @@ func (p *Pty) restoreState(master, slave int) error {
 	return err
 }
 
-// refill fills the empty queues without processing their data again, and then sets the modes.
-func (p *Pty) refill(master, slave int, modes unix.Termios) (err error) {
-	const eof, literal, stop = 4, 22, 19 // ^D, ^V and ^S
+// The special characters of plainModes: ^D, ^V and ^S.
+const keyEOF, keyLiteral, keyStop = 4, 22, 19
+
+// plainModes returns the modes in which a terminal takes the result of Pty.keys unchanged.
+func plainModes(modes unix.Termios) unix.Termios {
 	plain := modes
 	plain.Iflag, plain.Oflag, plain.Lflag = modes.Iflag&unix.IUTF8, 0, modes.Lflag&unix.ICANON|unix.IEXTEN
 	clear(plain.Cc[:])
-	plain.Cc[unix.VEOF], plain.Cc[unix.VLNEXT] = eof, literal
-	var keys []byte
+	plain.Cc[unix.VEOF], plain.Cc[unix.VLNEXT] = keyEOF, keyLiteral
+	return plain
+}
+
+// keys returns what must be typed to recreate the input.
+func (p *Pty) keys(modes unix.Termios) (keys []byte) {
 	press := func(text []byte) {
 		for _, b := range text {
-			if modes.Lflag&unix.ICANON != 0 && (b == eof || b == literal || b == '\n') {
-				keys = append(keys, literal)
+			if modes.Lflag&unix.ICANON != 0 && (b == keyEOF || b == keyLiteral || b == '\n') {
+				keys = append(keys, keyLiteral)
 			}
 			keys = append(keys, b)
 		}
@@ -126,15 +130,21 @@ func (p *Pty) refill(master, slave int, modes unix.Termios) (err error) {
 			keys = append(keys, '\n')
 		} else {
 			press(line)
-			keys = append(keys, eof)
+			keys = append(keys, keyEOF)
 		}
 	}
 	press(p.Input)
+	return keys
+}
+
+// refill fills the empty queues without processing their data again, and then sets the modes.
+func (p *Pty) refill(master, slave int, modes unix.Termios) (err error) {
+	plain := plainModes(modes)
 	err = unix.IoctlSetTermios(slave, unix.TCSETS, &plain) // clearing IXON also restarts the output
-	err = errors.Join(err, typeKeys(slave, keys), refillOutput(master, slave, p.Output))
+	err = errors.Join(err, typeKeys(slave, p.keys(modes)), refillOutput(master, slave, p.Output))
 	if p.OutputStopped {
-		plain.Iflag, plain.Cc[unix.VSTOP] = plain.Iflag|unix.IXON, stop
-		err = errors.Join(err, unix.IoctlSetTermios(slave, unix.TCSETS, &plain), typeKeys(slave, []byte{stop}))
+		plain.Iflag, plain.Cc[unix.VSTOP] = plain.Iflag|unix.IXON, keyStop
+		err = errors.Join(err, unix.IoctlSetTermios(slave, unix.TCSETS, &plain), typeKeys(slave, []byte{keyStop}))
 	}
 	return errors.Join(err, unix.IoctlSetTermios(slave, unix.TCSETS, &modes), setPackets(master, p.Packets))
 }

@@ -28,6 +28,7 @@ type Streams struct {
 	Terminal   uint32    // the device of those that are a terminal, as TIOCGDEV says; else 0
 	Shared     bool      // other processes may have these pipes, too
 	TerminalAt int       // one of these; -1: none is, and it is the controlling terminal
+	Typed      *Pty      // the result of PeekTyped
 }
 
 // asStream is for a file that cannot go with the process, for a reason. It may stay if it is standard input, output or
@@ -56,6 +57,7 @@ func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 			return false, cmp.Or(err, errForeignTerminal)
 		}
 		f.Kind, f.Values, f.Stream = KindTerminal, []uint64{uint64(device)}, uint32(s.streams.TerminalAt+1)
+		s.Typed = s.streams.Typed
 		return true, nil
 	}
 	stream := slices.Index(s.streams.Pipes[:], f.stat.Ino)
@@ -110,11 +112,19 @@ func reopenTerminal(r *Restorer, f *File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
+	modes, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+	if err != nil {
 		return -1, fmt.Errorf("descriptor %d must be a terminal, as it was when the process was saved", f.Stream-1)
 	}
 	if r.job != nil { // opening it as root could give the job more access than the caller has
 		return fd, nil
+	} else if err := r.restoreTyped(fd, *modes); err != nil {
+		return -1, err
+	}
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) == nil && st.Rdev == unix.Mkdev(5, 0) { // /dev/tty, which only the process can open
+		f.Stream = 0
+		return reopenOfKernel(r, f)
 	}
 	return r.openAgain(fd, int(f.Flags))
 }

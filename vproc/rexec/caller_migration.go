@@ -141,6 +141,15 @@ func (c *caller) restoreMigration(m persist.Migration) (blocks bool) {
 	return true
 }
 
+// sending implements stdio.Sending.
+func (c *caller) sending(do func(send func([]byte))) {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	if !c.migration.home {
+		do(c.write)
+	}
+}
+
 // resumeSending resumes c.credit and unlocks c.wmu.
 func (c *caller) resumeSending() {
 	c.credit.Pause(false)

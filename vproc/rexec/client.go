@@ -323,7 +323,7 @@ func (c *caller) useControllingTTY(f *os.File, t *api.TTY) (current *unix.Termio
 		_ = f.Close()
 		return nil
 	}
-	c.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &t.Term), c.self.foreground, c.send)
+	c.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &t.Term), c.self.foreground, c.sending)
 	return modes
 }
 

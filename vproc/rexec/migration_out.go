@@ -44,7 +44,32 @@ func (o *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
 	if o.aborted, err = o.c.pauseCaller(goesHome); err != nil {
 		return nil, err
 	}
-	return o.c.streams(), nil
+	streams := o.c.streams()
+	streams.Typed, err = o.c.peekTyped(goesHome)
+	return streams, err
+}
+
+// peekTyped returns the unread input of a paused command's terminal. It fails if that cannot go along.
+func (c *command) peekTyped(goesHome bool) (typed *image.Pty, err error) {
+	unread := fmt.Errorf("its terminal has unread input; %w when it has read that", socket.ErrBusy)
+	if c.io.TypedInTransit() {
+		return nil, unread
+	} else if c.io.Term == nil || c.io.User.Displaced() {
+		return nil, nil
+	}
+	err = sys.Control(c.io.Term, func(master int) error {
+		slave, err := sys.OpenPtySlave(master, unix.O_RDWR|unix.O_NONBLOCK)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = unix.Close(slave) }()
+		typed, err = image.PeekTyped(slave)
+		return err
+	})
+	if typed != nil && goesHome { // newer input may be waiting in the caller's terminal
+		return nil, unread
+	}
+	return typed, err
 }
 
 func (o *outgoing) Streams() *image.Streams { return o.c.streams() }

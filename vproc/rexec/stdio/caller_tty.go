@@ -19,13 +19,17 @@ import (
 // ForegroundPoll is how often a background caller checks whether it is now in the foreground.
 const ForegroundPoll = 200 * time.Millisecond
 
+// Sending calls do while frames can reach the command, and no migration can begin. It may also skip the call, if the
+// process has returned home. Input must be read only within do, or the migration would lose it.
+type Sending func(do func(send func(frame []byte)))
+
 // CallerTTY is the caller's controlling terminal when the command's stdin or stdout is redirected. Other processes of
 // the job, such as a pager, can keep using it, because it is read only while the command waits for input. CommandTTY
 // is the other side.
 type CallerTTY struct {
 	File       *os.File // a separate open file, so that its flags affect no other process
 	foreground func(*os.File) bool
-	send       func(frame []byte)
+	sending    Sending
 	Original   unix.Termios
 	Wanted     chan struct{}   // signaled by KindTTYWanted; capacity 1
 	Inherited  bool            // Original came from the migrated process itself, and is not restored
@@ -36,9 +40,10 @@ type CallerTTY struct {
 }
 
 // NewCallerTTY wraps terminal f, which has the given modes. foreground reports whether the caller is in its
-// foreground, and send sends a frame to the command.
-func NewCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, send func([]byte)) *CallerTTY {
-	return &CallerTTY{File: f, foreground: foreground, send: send, Original: modes, Wanted: make(chan struct{}, 1)}
+// foreground.
+func NewCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, sending Sending) *CallerTTY {
+	return &CallerTTY{File: f, foreground: foreground, sending: sending, Original: modes,
+		Wanted: make(chan struct{}, 1)}
 }
 
 // Watch sends input when the command wants it, until leaving is closed. It fails only with persist.ErrUnknown.
@@ -46,7 +51,7 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) error {
 	if data, eof, err := t.Journal.UnsentTyped(); err != nil {
 		return err
 	} else if len(data) > 0 || eof {
-		t.sendInput(data)
+		t.send(t.inputFrame(data))
 	}
 	raw, _ := t.File.SyscallConn()                                            // fails only for a nil file
 	for raw.Read(func(fd uintptr) bool { return poll.Readable(fd) }) == nil { // until Close
@@ -71,26 +76,29 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) error {
 	return nil
 }
 
+func (t *CallerTTY) send(frame []byte) { t.sending(func(send func([]byte)) { send(frame) }) }
+
 // forwardInput reads once and sends the data, which is one line in canonical mode.
-func (t *CallerTTY) forwardInput() error {
+func (t *CallerTTY) forwardInput() (err error) {
 	if !t.foreground(t.File) {
 		return nil
 	}
-	b := make([]byte, persist.MaxTyped)
-	n := 0
-	err := sys.Control(t.File, func(fd int) (err error) { n, err = t.Journal.ReadTyped(fd, b); return err })
-	if err == nil {
-		t.sendInput(b[:n])
-	}
+	t.sending(func(send func([]byte)) {
+		b, n := make([]byte, persist.MaxTyped), 0
+		err = sys.Control(t.File, func(fd int) (err error) { n, err = t.Journal.ReadTyped(fd, b); return err })
+		if err == nil {
+			send(t.inputFrame(b[:n]))
+		}
+	})
 	return err
 }
 
-// sendInput sends the result of a read. Empty data means EOF.
-func (t *CallerTTY) sendInput(data []byte) {
+// inputFrame returns the frame for the result of a read. Empty data means EOF.
+func (t *CallerTTY) inputFrame(data []byte) []byte {
 	if len(data) == 0 {
 		data = []byte{t.Original.Cc[unix.VEOF]}
 	}
-	t.send(protocol.Frame(protocol.KindTTYInput, data...))
+	return protocol.Frame(protocol.KindTTYInput, data...)
 }
 
 // SetModes applies the modes that the command has set, except for the output flags.

@@ -184,6 +184,12 @@ func (c *CommandIO) CheckInput(home bool, input byte) error {
 	return nil
 }
 
+// TypedInTransit reports whether the caller has sent terminal input that is still on its way to a reader: to Term, or
+// to the process that has waited for it on TTY.
+func (c *CommandIO) TypedInTransit() bool {
+	return c.TTY != nil && c.TTY.hasInput() && !c.User.Displaced() || c.Term != nil && !c.Stdin.empty()
+}
+
 // hasData reports whether f has unread data. f may be nil.
 func hasData(f *os.File) bool {
 	n := 0

@@ -150,7 +150,7 @@ func (c *CommandIO) watchTTY(pid int32) {
 			timer.Stop()
 			continue
 		}
-		if t.hasReader(pid, c.Control != nil) {
+		if !c.Migrating() && t.hasReader(pid, c.Control != nil) { // a frozen reader only seems to wait
 			pending = false
 			c.Write(protocol.Frame(protocol.KindTTYWanted))
 			continue

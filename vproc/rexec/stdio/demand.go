@@ -26,13 +26,7 @@ const maxScannedThreads = 256
 // leader, which never reads and is skipped. Unread input is checked first, because a reader that was woken but has not
 // yet run would appear to be waiting.
 func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
-	unread := 0
-	if err := sys.Control(t.Slave, func(fd int) (err error) { // the command may exit and close it meanwhile
-		// Polling flushes data written to the master; see n_tty_poll in drivers/tty/n_tty.c.
-		_ = poll.Readable(uintptr(fd))
-		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
-		return err
-	}); err != nil || unread > 0 {
+	if t.hasInput() {
 		return false
 	}
 	look := readerScan{file: t.name}
@@ -40,6 +34,17 @@ func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
 		look.leader = strconv.Itoa(int(pid))
 	}
 	return look.process(strconv.Itoa(int(pid)))
+}
+
+// hasInput reports whether the terminal has unread input, or has been closed because the command has exited.
+func (t *CommandTTY) hasInput() bool {
+	unread := 0
+	return sys.Control(t.Slave, func(fd int) (err error) {
+		// Polling flushes data written to the master; see n_tty_poll in drivers/tty/n_tty.c.
+		_ = poll.Readable(uintptr(fd))
+		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
+		return err
+	}) != nil || unread > 0
 }
 
 // readerScan searches a process tree for a thread that waits for input from a terminal or pipe.

@@ -58,6 +58,13 @@ func (q *Queue) remaining() (data []byte, end bool) {
 	return q.data, q.ended
 }
 
+// empty reports whether all data has been written.
+func (q *Queue) empty() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.used == 0
+}
+
 func (q *Queue) done(n int) {
 	q.mu.Lock()
 	q.used -= n
