@@ -81,6 +81,18 @@ def interrupted():
     return lambda: signal.pthread_kill(thread.ident, signal.SIGUSR2) or result() == 65536
 
 
+def restarting():
+    """Not even one whose handler has SA_RESTART."""
+    r, w = os.pipe()
+    result, thread = blocked(lambda: libc.write(w, DATA, len(DATA)))
+
+    def check():
+        signal.pthread_kill(thread.ident, signal.SIGURG)
+        thread.join(10)
+        return not thread.is_alive() and result() == 65536 or os.close(r)
+    return check
+
+
 def report(*words):
     with open("/srv/dialog", "w") as f:
         print(*words, file=f)
@@ -88,7 +100,10 @@ def report(*words):
 
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 signal.signal(signal.SIGUSR2, lambda *_: None)
-checks = {case.__name__: case() for case in (pipe, unix, vector, message, terminal, waitall, closed, interrupted)}
+signal.signal(signal.SIGURG, lambda *_: None)
+signal.siginterrupt(signal.SIGURG, False)
+cases = pipe, unix, vector, message, terminal, waitall, closed, interrupted, restarting
+checks = {case.__name__: case() for case in cases}
 report(os.getpid())
 signal.sigwait([signal.SIGUSR1])
 report(*[name for name, check in checks.items() if not check()] or ["ok"])

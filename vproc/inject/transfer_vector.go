@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The rest of a writev or sendmsg needs a new vector. It is put into the red zone of restCode, which signal handlers
-// leave alone. A longer one is not continued, because a goroutine's stack has only some hundred bytes to spare.
+// The rest of a writev or sendmsg needs a new vector. It lies above the restFrame. A longer one is not continued,
+// because a goroutine's stack has only some hundred bytes to spare.
 const (
-	redZone = 128
+	vectorRoom = 128 // bytes
 	// maxVector is UIO_MAXIOV in include/uapi/linux/uio.h.
 	maxVector = 1024
 )
@@ -63,11 +63,11 @@ func restOf(vector []iovec, done uint64) (rest []iovec) {
 	return rest
 }
 
-// aimAtRestOfVector writes the arguments for the rest of a writev or sendmsg to the red zone of r, and points r to
+// aimAtRestOfVector writes the arguments for the rest of a writev or sendmsg to an address, and points r to
 // them. It reports whether there is such a rest, and room for it.
-func (t *Thread) aimAtRestOfVector(r *Registers) bool {
+func (t *Thread) aimAtRestOfVector(r *Registers, at uint64) bool {
 	m, ok := t.vectorCall()
-	if !ok || !t.p.streams(int(int32(r.DI))) {
+	if !ok {
 		return false
 	}
 	vector := make([]iovec, m.IovLen)
@@ -76,11 +76,11 @@ func (t *Thread) aimAtRestOfVector(r *Registers) bool {
 	}
 	rest := restOf(vector, t.Registers.AX)
 	var head []byte
-	if r.SI = r.SP - redZone; r.Call == unix.SYS_WRITEV {
+	if r.SI = at; r.Call == unix.SYS_WRITEV {
 		r.DX = uint64(len(rest))
 	} else {
 		head = Bytes(msghdr{Iov: r.SI + uint64(binary.Size(m)), IovLen: uint64(len(rest))})
 	}
 	arguments := append(head, Bytes(rest)...)
-	return len(rest) > 0 && len(arguments) <= redZone && t.p.Write(r.SI, arguments) == nil
+	return len(rest) > 0 && len(arguments) <= vectorRoom && t.p.Write(r.SI, arguments) == nil
 }
