@@ -101,3 +101,18 @@ func TestTransfersContinue(t *testing.T) {
 { `+freeze+`; } >/dev/null; kill -USR1 $pid; cat dialog log`, "^ok\n$")
 	}
 }
+
+// TestArrivalsLeaveHoldersAlone: the cost of an arriving process does not grow with the number of holders on the node.
+func TestArrivalsLeaveHoldersAlone(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.Script(1, `setsid -f sh -c 'echo $$ >/srv/held; exec sleep 9040' </dev/null >/dev/null 2>&1`)
+	c.Script(2, `setsid -f sh -c 'echo $$ >/srv/job; for i in $(seq 40); do sleep 9041 & done; wait' </dev/null >/dev/null 2>&1`)
+	c.WaitProcesses(1, "sleep 9040", 1)
+	c.WaitProcesses(2, "sleep 9041", 40)
+	// rexecd also checks a holder every two seconds.
+	c.Expect(nil, `held=$(cat /srv/held); migrate -j 2 $held >/dev/null
+sleeps() { ssi localview awk '/^voluntary/ { print $2 }' /proc/$held/status; }
+began=$(date +%s) before=$(sleeps); migrate -j 1 $(cat /srv/job) >/dev/null
+woken=$(($(sleeps) - before)); [ $woken -lt $((40 + 5 * ($(date +%s) - began))) ] || echo $woken`, "^$")
+}

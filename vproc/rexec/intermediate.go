@@ -222,7 +222,8 @@ func (it *intermediateTable) stillNeeded(r *intermediate, parent int32) bool {
 	return len(proc.Children(r.pid)) > 0 || it.parentWaits(parent)
 }
 
-// collectAll ends all unneeded intermediate surrogates now, to free their PIDs.
+// collectAll ends all unneeded intermediate surrogates now, to free their PIDs. It omits the holders,
+// which are always needed, and of which a drained node has one for each of its processes.
 func (it *intermediateTable) collectAll() {
 	for again := true; again; {
 		it.mu.Lock()
@@ -231,7 +232,7 @@ func (it *intermediateTable) collectAll() {
 		again = false
 		for _, r := range all {
 			p := r.p.Load()
-			again = p != nil && !it.collect(r, p) || again // its parent may now be unneeded too
+			again = p != nil && !r.holder && !it.collect(r, p) || again // its parent may now be unneeded too
 		}
 	}
 }
