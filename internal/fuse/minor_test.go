@@ -14,22 +14,40 @@ import (
 	"ssi/internal/testkit"
 )
 
+// withFreeNumbers calls f with a device number above those of labs, until the numbers from there on are not busy. All
+// namespaces share these numbers, so a lab that mounts something during a search can get the one that is searched.
+func withFreeNumbers(t *testing.T, f func(base uint32) error) {
+	t.Helper()
+	var err error
+	for base := uint32(3000); base < 3080; base += 10 {
+		if err = f(base); !errors.Is(err, unix.EBUSY) {
+			break
+		}
+		t.Log(err)
+	}
+	testkit.Must(t, err)
+}
+
 func TestMakeNumbered(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("skipped: mounting needs root")
 	}
-	const base = 3000                                         // above the numbers of labs that run meanwhile
-	for _, want := range []uint32{base, base + 2, base + 1} { // the last has both neighbours in use
-		c, mount, err := MakeNumbered(want, "test", "test", 0, Terms{})
-		testkit.Must(t, err)
-		t.Cleanup(func() { testkit.Must(t, errors.Join(c.Close(), mount.Close())) })
-		if got, err := Minor(mount); err != nil || got != want {
-			t.Errorf("got minor %d, %v; want %d", got, err, want)
+	withFreeNumbers(t, func(base uint32) error {
+		for _, want := range []uint32{base, base + 2, base + 1} { // the last has both neighbours in use
+			c, mount, err := MakeNumbered(want, "test", "test", 0, Terms{})
+			if err != nil {
+				return err
+			}
+			t.Cleanup(func() { testkit.Must(t, errors.Join(c.Close(), mount.Close())) })
+			if got, err := Minor(mount); err != nil || got != want {
+				t.Errorf("got minor %d, %v; want %d", got, err, want)
+			}
 		}
-	}
-	if _, _, err := MakeNumbered(base, "test", "test", 0, Terms{}); !errors.Is(err, unix.EBUSY) {
-		t.Errorf("a number in use: got %v, want EBUSY", err)
-	}
+		if _, _, err := MakeNumbered(base, "test", "test", 0, Terms{}); !errors.Is(err, unix.EBUSY) {
+			t.Errorf("a number in use: got %v, want EBUSY", err)
+		}
+		return nil
+	})
 }
 
 // A file system that another daemon creates during the search must not get a number from the searched range.
@@ -37,7 +55,10 @@ func TestMakeBesideMakeNumbered(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("skipped: mounting needs root")
 	}
-	const want = 3100
+	withFreeNumbers(t, func(want uint32) error { return makeBesideSearch(t, want) })
+}
+
+func makeBesideSearch(t *testing.T, want uint32) error {
 	run := t.TempDir()
 	testkit.Must(t, os.Mkdir(run+"/ssi", 0o700))
 	var daemons errgroup.Group
@@ -79,5 +100,5 @@ func TestMakeBesideMakeNumbered(t *testing.T) {
 		}
 		return nil
 	})
-	testkit.Must(t, daemons.Wait())
+	return daemons.Wait()
 }
