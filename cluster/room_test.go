@@ -5,22 +5,19 @@ import (
 	"testing"
 
 	"ssi/cluster/core"
-	"ssi/cluster/member"
 )
 
 // TestFullVoter fills the disk of a voter: it hands its vote on and serves without
 // interruption. When there is room it votes again.
 func TestFullVoter(t *testing.T) {
 	t.Parallel()
-	all := clusterOf(t, 3)
-	m := all[2]
-	m.halt()
-	var room atomic.Uint64
-	room.Store(enoughRoom)
-	m.change = func(cfg *Config) { cfg.free = func(string) (uint64, error) { return room.Load(), nil } }
-	m.start()
-	m.serves()
-	all[0].sees(3, member.Up)
+	var room *atomic.Uint64 // of the last node
+	m := clusterOf(t, 3, func(m *machine) {
+		own := new(atomic.Uint64)
+		own.Store(enoughRoom)
+		m.change = func(cfg *Config) { cfg.free = func(string) (uint64, error) { return own.Load(), nil } }
+		room = own
+	})[2]
 	await(t, "a vote", m.c.Status(), func(s core.Status) bool { return s.Voter && s.Serving })
 	m.mu.Lock()
 	told := len(m.serving)
