@@ -13,6 +13,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/lab"
 	"ssi/test/harness"
 )
 
@@ -22,11 +23,11 @@ type sharedDisk struct {
 	image, device string
 }
 
-func startShared(t *testing.T) sharedDisk {
+func startShared(t *testing.T, change ...func(*lab.Options)) sharedDisk {
 	t.Helper()
 	image := harness.EmptyDisk(t).Path
 	device := harness.LoopDevice(t, image)
-	c := harness.StartCFS(t, 3)
+	c := harness.StartCFS(t, 3, change...)
 	c.AttachDisk(device, 2, 3)
 	c.MountShared("rw")
 	return sharedDisk{c, image, device}
@@ -123,11 +124,13 @@ func (c sharedDisk) restart(n id.Node) {
 func TestCFSServerDeaths(t *testing.T) {
 	for i, victim := range []string{"node", "cfs", "machine"} {
 		t.Run(victim, func(t *testing.T) {
-			c := startShared(t)
-			working := []id.Node{1, 2, 3}
+			// halt stops the target's node daemon until the victim has restarted. On a busy machine that outlasts a
+			// lease of the lan profile, and an evicted node's programs lose their locks.
+			profile, working := "wan", []id.Node{1, 2, 3}
 			if victim == "machine" {
-				working = working[:1]
+				profile, working = "lan", working[:1]
 			}
+			c := startShared(t, harness.WithProfile(profile))
 			c.StartTally(working...)
 			steps := []string{api.MoveAsked, api.MoveFree, api.MoveTaken}
 			if testing.Short() { // a different step for each victim
