@@ -25,6 +25,8 @@ const (
 	loadPeriod = 2 * time.Millisecond
 	// sparePeriod is how long a CPU counts as spare. A single reading often includes threads that are about to sleep.
 	sparePeriod = 20 * time.Millisecond
+	// preemptTime is how long a goroutine runs before the Go runtime preempts it (forcePreemptNS in runtime/proc.go).
+	preemptTime = 10 * time.Millisecond
 )
 
 // Spinner decides whether polling pays. The zero value is ready to use, by one goroutine at a time.
@@ -34,12 +36,16 @@ type Spinner struct {
 
 	spareUntil time.Time
 	checked    time.Time   // when hasSpareCPU was last called
+	sliceBegan time.Time   // see sliceEnds
 	load       func() bool // replaces hasSpareCPU in tests
 }
 
 // Until calls ready until it returns true, for at most limit. It may also return false at once. The caller then waits
 // as usual.
 func (s *Spinner) Until(limit time.Duration, ready func() bool) bool {
+	if s.sliceEnds(time.Now()) {
+		runtime.Gosched()
+	}
 	if s.skip > 0 {
 		s.skip--
 		return false
@@ -76,6 +82,18 @@ func (s *Spinner) UntilYielding(limit time.Duration, ready func() bool) bool {
 // Readable is Until for input on a descriptor, or its end.
 func (s *Spinner) Readable(fd int, limit time.Duration) bool {
 	return s.Until(limit, func() bool { return sys.Events(fd, unix.POLLIN) != 0 })
+}
+
+// sliceEnds reports whether the goroutine should call runtime.Gosched to avoid being preempted. The runtime preempts a
+// goroutine that only polls and makes system calls. Each time, its monitor thread then wakes up about 60 times, and
+// takes the CPU from the threads that are working.
+func (s *Spinner) sliceEnds(now time.Time) bool {
+	ran := now.Sub(s.sliceBegan)
+	if ran < preemptTime/2 {
+		return false
+	}
+	s.sliceBegan = now
+	return ran < preemptTime // otherwise it was idle, or has been preempted already
 }
 
 func (s *Spinner) mayPoll(now time.Time) bool {

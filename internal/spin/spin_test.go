@@ -60,6 +60,22 @@ func TestBacksOff(t *testing.T) {
 	}
 }
 
+// TestEndsSlices: a busy goroutine yields before the runtime would preempt it, and one that is mostly idle never does.
+func TestEndsSlices(t *testing.T) {
+	for step, want := range map[time.Duration]int{preemptTime / 100: 20, preemptTime / 2: 1000, 2 * preemptTime: 0} {
+		now, yields := time.Now(), 0
+		s := Spinner{sliceBegan: now}
+		for range 1000 {
+			if now = now.Add(step); s.sliceEnds(now) {
+				yields++
+			}
+		}
+		if yields != want {
+			t.Errorf("1,000 waits, %v apart: %d yields, want %d", step, yields, want)
+		}
+	}
+}
+
 func TestReadable(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
