@@ -18,7 +18,8 @@
 // written (content.go), and predicts the attributes of directories and new files (attr_predicted.go). It fetches
 // tokens, listings and contents ahead of a program that walks a tree (prefetch_detect.go, prefetch.go). In a directory
 // that several nodes keep changing, it defers a revocation briefly (token_turn.go). An fsync briefly polls for its
-// answer (request_poll.go), and that of a new file may bring that of its directory along (sync_ahead.go).
+// answer (request_poll.go). For a thread that syncs each new file, the client sends the creation at once, and the
+// fsync of the directory with that of the file (sync_ahead.go).
 //
 // # Kernel caches
 //

@@ -86,6 +86,7 @@ func (c *Client) handle(r *fuse.Request) {
 		c.trimLog()
 	}
 	c.countRequest(q)
+	q.sendCreateAhead()
 }
 
 // answer replies to the request, or returns the error to reply with. Returning 0 without a reply sends an empty

@@ -15,12 +15,16 @@ const (
 	maxPolledCalls = 2
 )
 
+// mayFlushInline reports whether so little is unanswered that sending the queue cannot block.
+func (c *Client) mayFlushInline() bool {
+	return c.conn != nil && len(c.calls) <= maxPolledCalls && c.creditUsed <= maxPolledBytes
+}
+
 // pollAnswer sends an fsync and briefly polls for done without detaching, which saves two thread wake-ups. It reports
 // whether the answer has come. Other requests may rely on being detached after a call. It releases Client.mu.
 func (q *request) pollAnswer(done <-chan struct{}) bool {
 	conn := q.conn
-	if q.Op != fuse.Fsync && q.Op != fuse.Fsyncdir || conn == nil || len(q.calls) > maxPolledCalls ||
-		q.creditUsed > maxPolledBytes || !q.waitingSince.IsZero() {
+	if q.Op != fuse.Fsync && q.Op != fuse.Fsyncdir || !q.mayFlushInline() || !q.waitingSince.IsZero() {
 		return false
 	}
 	q.waitingSince = time.Now()

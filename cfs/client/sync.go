@@ -38,6 +38,7 @@ type syncState struct {
 	diskLossID    uint64 // the last loss that the server has reported for the file system
 	firstServer   uint32 // the first to serve this mount; see rpc.InheritedLossID
 	lastDirSyncer dirSyncer
+	committer     uint32 // the thread that has synced a new file and not yet created another; 0 if none
 }
 
 type savedDiskLoss struct {

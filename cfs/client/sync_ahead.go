@@ -37,6 +37,7 @@ func (q *request) syncParentAhead(n *inode) {
 	if q.Op != fuse.Fsync || n.synced != 0 || parent == nil || parent.token != token.Write {
 		return
 	}
+	q.committer = q.PID
 	a, last := &syncAhead{connection: q.connections}, q.lastDirSyncer
 	if parent.dir.followsFile && last.tid == q.PID {
 		a.request = fsyncRequest(parent, 0, syncCaller{since: last.started})
@@ -57,4 +58,18 @@ func (q *request) takeSyncAhead(n *inode, r *rpc.Request) *pendingCall {
 		return nil
 	}
 	return a.call
+}
+
+// sendCreateAhead sends the log after a Create by a thread that synced its previous new file. The server then creates
+// the file while the thread writes it, and has less to do during the fsync. It releases Client.mu.
+func (q *request) sendCreateAhead() {
+	if q.Op != fuse.Create || q.committer == 0 || q.committer != q.PID {
+		return
+	}
+	q.committer = 0
+	if conn := q.conn; q.mayFlushInline() {
+		q.mu.Unlock()
+		defer q.mu.Lock()
+		conn.TryFlush() // otherwise the timer sends it
+	}
 }

@@ -13,15 +13,19 @@ import (
 	"ssi/internal/sys"
 )
 
-// pollTime is how long a connection may poll for an expected message. It covers the time between two commits of a
-// program that commits in a loop.
-const pollTime = time.Millisecond
+const (
+	// pollTime is how long a connection may poll for an expected message. It covers the time between two commits of a
+	// program that commits in a loop.
+	pollTime = time.Millisecond
+	// expectedReads allows for the batches that precede the next fsync: one for a new file, and one from the timer.
+	expectedReads = 3
+)
 
 // buffered is a connection below TLS, which by itself makes a system call for each 16 KiB.
 type buffered struct {
 	net.Conn
 	reader  *bufio.Reader
-	expects bool // see Conn.Expect
+	expects int // the number of reads that may still poll; see Conn.Expect
 	spinner spin.Spinner
 
 	mu     sync.Mutex
@@ -37,8 +41,8 @@ func Buffer(conn net.Conn) net.Conn {
 }
 
 func (b *buffered) Read(p []byte) (int, error) {
-	if b.expects && b.reader.Buffered() == 0 {
-		b.expects = false
+	if b.expects > 0 && b.reader.Buffered() == 0 {
+		b.expects--
 		b.poll()
 	}
 	return b.reader.Read(p)
