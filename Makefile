@@ -109,7 +109,7 @@ bench-cfs:
 		moosefs-chunkserver moosefs-client
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
 	$(if $(ONLY),,go test -run '^$$' -bench FUSE/getattr ./internal/fuse)
-	$(if $(ONLY),,SSI_BENCH=1 go test -count=1 -v -timeout 2h -run TestWorkTimes ./cfs/cfstest)
+	$(if $(ONLY),,SSI_BENCH=1 go test -count=1 -v -timeout 2h -run 'TestWorkTimes|TestFloorTimes' ./cfs/cfstest)
 
 # Measure the pause of programs while the server of their disk moves, and after a node has died.
 bench-cfs-move: deps

@@ -434,9 +434,9 @@ func TestTimes(t *testing.T) {
 			if slices.Contains(figures[1], incoherent) {
 				t.Error("CFS has given stale data")
 			}
-			median := func(i int) float64 { return slices.Sorted(slices.Values(figures[i]))[len(figures[i])/2] }
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", m.name, m.unit, cellOf(median(0)), cellOf(median(1)),
-				cellOf(median(2)), m.judge(median(0), median(1), median(2)))
+			local, ours, peer := median(figures[0]), median(figures[1]), median(figures[2])
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", m.name, m.unit, cellOf(local), cellOf(ours),
+				cellOf(peer), m.judge(local, ours, peer))
 		})
 	}
 	t.Run("memory", func(t *testing.T) {

@@ -46,7 +46,7 @@ func inOwnNetwork(t *testing.T) bool {
 	return true
 }
 
-// comparison measures work on ext4, bindfs, CFS and MooseFS, in this order.
+// comparison measures work on several sites. The first is a local file system.
 type comparison struct {
 	workplace
 	cluster *cfstest.Cluster
@@ -56,29 +56,44 @@ type comparison struct {
 
 // workTable has the seconds that each site took in each round, and the fewest waits of CFS.
 type workTable struct {
-	names []string
-	times map[string]*[4][]float64
-	waits map[string]uint64
+	names, sites []string
+	times        map[string][][]float64
+	waits        map[string]uint64
+	summary      func([]float64) float64 // of the rounds
+}
+
+func newWorkTable(summary func([]float64) float64) *workTable {
+	return &workTable{times: map[string][][]float64{}, waits: map[string]uint64{}, summary: summary}
+}
+
+func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
+
+func cfsSite(c *cfstest.Cluster, nodes int) site {
+	s := site{name: "CFS"}
+	for node := 1; node <= nodes; node++ {
+		s.dirs = append(s.dirs, c.Dir(node))
+	}
+	return s
 }
 
 func newComparison(t *testing.T, w workplace, rows *workTable, nodes int, delay time.Duration) comparison {
 	c := cfstest.Start(t, cfstest.Options{Nodes: nodes, FS: "ext4", Size: 4 << 30, Twin: true, TLS: true,
 		Direct: delay == 0, Delay: delay, Patience: time.Hour})
-	cfs := site{name: "CFS"}
-	for node := 1; node <= nodes; node++ {
-		cfs.dirs = append(cfs.dirs, c.Dir(node))
-	}
 	testkit.Must(t, os.Mkdir(c.Twin+"/local", 0o755))
-	return comparison{w, c, []site{sameDir("ext4", c.Twin+"/local", nodes), overBindfs(t, c.Twin+"/bindfs", nodes), cfs,
-		overMooseFS(t, c.Twin+"/moose", nodes, delay)}, rows}
+	return comparison{w, c, []site{sameDir("ext4", c.Twin+"/local", nodes), overBindfs(t, c.Twin+"/bindfs", nodes),
+		cfsSite(c, nodes), overMooseFS(t, c.Twin+"/moose", nodes, delay)}, rows}
 }
 
 // measure runs a workload on each site, in the directory dir of the first nodes at once. The last node is elsewhere.
 func (c comparison) measure(t *testing.T, l workload, dir string, nodes int) {
 	if c.rows.times[l.name] == nil {
-		c.rows.names, c.rows.times[l.name], c.rows.waits[l.name] = append(c.rows.names, l.name), &[4][]float64{}, 1<<63
+		c.rows.names, c.rows.waits[l.name] = append(c.rows.names, l.name), 1<<63
+		c.rows.times[l.name] = make([][]float64, len(c.sites))
 	}
 	for i, s := range c.sites {
+		if i == len(c.rows.sites) {
+			c.rows.sites = append(c.rows.sites, s.name)
+		}
 		testkit.Must(t, os.MkdirAll(s.dirs[0]+dir, 0o755))
 		if l.elsewhere {
 			<-time.After(s.stale)
@@ -107,13 +122,13 @@ func (c comparison) measure(t *testing.T, l workload, dir string, nodes int) {
 func (rows *workTable) String() string {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "\text4, ms\tbindfs\tCFS\tMooseFS\twaits of CFS")
+	fmt.Fprintf(w, "\t%s, ms\t%s\twaits of CFS\n", rows.sites[0], strings.Join(rows.sites[1:], "\t"))
 	for _, name := range rows.names {
 		times := rows.times[name]
-		local := slices.Min(times[0])
+		local := rows.summary(times[0])
 		fmt.Fprintf(w, "%s\t%s", name, cellOf(local*1e3))
 		for _, other := range times[1:] {
-			fmt.Fprintf(w, "\t%s×", cellOf(slices.Min(other)/local))
+			fmt.Fprintf(w, "\t%s×", cellOf(rows.summary(other)/local))
 		}
 		fmt.Fprintf(w, "\t%d\n", rows.waits[name])
 	}
@@ -148,7 +163,7 @@ func TestWorkTimes(t *testing.T) {
 	files, clients, rounds := benchSetting("FILES", 2000), benchSetting("CLIENTS", 30), benchSetting("ROUNDS", 3)
 	w := newWorkplace(t, files)
 	for _, delay := range []time.Duration{0, time.Millisecond} {
-		rows := &workTable{times: map[string]*[4][]float64{}, waits: map[string]uint64{}}
+		rows := newWorkTable(slices.Min[[]float64])
 		if !t.Run(fmt.Sprint("work, delay ", delay), func(t *testing.T) {
 			c := newComparison(t, w, rows, 3, delay)
 			for round := range rounds {
@@ -169,4 +184,36 @@ func TestWorkTimes(t *testing.T) {
 		fmt.Printf("\n%d files; a delay of %v in each direction. Times that of ext4; the best of %d rounds.\n\n%v\n",
 			files, delay, rounds, rows)
 	}
+}
+
+// TestFloorTimes prints the times of everyday work on CFS and on floorFS. The local file system is that of a node in a
+// lab: an overlay on a tmpfs.
+func TestFloorTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; make bench AREA=cfs runs it")
+	}
+	cfstest.NeedNamespace(t)
+	const nodes = 2
+	files, rounds := benchSetting("FILES", 2000), benchSetting("ROUNDS", 9)
+	cluster := cfstest.Start(t, cfstest.Options{Nodes: nodes, Size: 4 << 30, TLS: true, Direct: true, Patience: time.Hour})
+	sites := []site{overOverlay(t, nodes), overFloor(t, nodes), cfsSite(cluster, nodes)}
+	c := comparison{newWorkplace(t, files), cluster, sites, newWorkTable(median)}
+	for round := range rounds {
+		for _, l := range workloads() {
+			c.measure(t, l, fmt.Sprint("/", round), 1)
+		}
+	}
+	fmt.Printf("\n%d files. Times that of a local overlay; medians of %d rounds.\n\n%v\n", files, rounds, c.rows)
+}
+
+func overOverlay(t *testing.T, nodes int) site {
+	dir := t.TempDir()
+	testkit.Must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
+	t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
+	for _, name := range []string{"/lower", "/upper", "/work", "/top"} {
+		testkit.Must(t, os.Mkdir(dir+name, 0o755))
+	}
+	testkit.Must(t, unix.Mount("overlay", dir+"/top", "overlay", 0,
+		fmt.Sprintf("lowerdir=%s/lower,upperdir=%[1]s/upper,workdir=%[1]s/work", dir)))
+	return sameDir("overlay", dir+"/top", nodes)
 }
