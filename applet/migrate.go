@@ -178,7 +178,7 @@ func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Mi
 func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
 	pids := append(req.With, req.PID)
 	return migrateAll(ctx, env, func(p api.Process) bool { return slices.Contains(pids, p.PID) }, req,
-		len(pids), errors.New("none of these processes exists"))
+		len(pids), errors.New("these processes do not exist, or their main threads have exited"))
 }
 
 // migrateGroup moves the process group that req.PID names: what runs on a node of it, or with 0 all.
