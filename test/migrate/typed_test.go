@@ -30,7 +30,7 @@ os.write(master, b"one\ntwo\nthe thirt"); show(b"thirt")
 print(migrate("3"), migrate("1"), migrate("2"))
 os.write(master, b"\x7fd\n\4"); os.kill(int(open("pid").read()), 10); os.wait()'; cat got`,
 		0, "^0 1 0\none\ntwo\nthe third\n$", "^migrate: .*its terminal has unread input.*\n$")
-	// It keeps coming while the process reads.
+	// It keeps coming while the process reads. Only a return home may be refused.
 	c.Expect(nil, `cd /srv; /usr/bin/python3 typist.py \
 'stty -echo; cat </dev/tty >got & echo $! >pid; echo ready; wait' '
 lines, done = 0, False
@@ -38,7 +38,7 @@ def keep_typing():
     global lines
     while not done: lines += 1; os.write(master, b"%d\n" % lines); time.sleep(0.003)
 t = threading.Thread(target=keep_typing); t.start()
-for node in "2323123231": migrate(node)
+print([node for node in "2323123231" if migrate(node) != 0 and node != "1"])
 done = True; t.join(); os.write(master, b"\4"); os.wait()
-print(set(range(1, lines + 1)) - set(map(int, open("got"))))' 2>&1 | grep -v 'unread input'`, `^set\(\)\n$`)
+print(set(range(1, lines + 1)) - set(map(int, open("got"))))' 2>&1 | grep -v 'unread input'`, `^\[\]\nset\(\)\n$`)
 }
