@@ -181,6 +181,9 @@ func TestWorkTimes(t *testing.T) {
 		}) {
 			return
 		}
+		if len(rows.names) == 0 { // -run or -skip has excluded this delay
+			continue
+		}
 		fmt.Printf("\n%d files; a delay of %v in each direction. Times that of ext4; the best of %d rounds.\n\n%v\n",
 			files, delay, rounds, rows)
 	}
