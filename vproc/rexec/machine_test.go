@@ -103,7 +103,7 @@ type fakePeers struct {
 	mu    sync.Mutex
 	down  bool // the network is down
 	conns []*route
-	lost  atomic.Bool // something that was sent has not arrived
+	mute  atomic.Bool // all connections drop their data, even new ones
 
 	delayed atomic.Pointer[[]byte] // the last request that has not arrived
 }
@@ -116,11 +116,10 @@ type route struct {
 }
 
 func (r *route) Write(b []byte) (int, error) {
-	if r.dead.Load() {
+	if r.dead.Load() || r.by.mute.Load() {
 		if b[0] == 0 { // unlike a frame, a request has no kind
 			r.by.delayed.Store(new(bytes.Clone(b)))
 		}
-		r.by.lost.Store(true)
 		return len(b), nil
 	}
 	return r.Conn.Write(b)
@@ -268,12 +267,7 @@ func nodeMain(log *slog.Logger) int {
 	a.Handle(api.ExecResume, api.With(server.HandleResume))
 	a.Handle("test.cut", func(context.Context, *api.Call) error { peers.cut(true); return nil })
 	a.Handle("test.silence", func(context.Context, *api.Call) error { peers.silence(); return nil })
-	a.Handle("test.lost", func(context.Context, *api.Call) error {
-		if !peers.lost.Load() {
-			return errno.New(errno.NotFound, "", 0, "all has arrived")
-		}
-		return nil
-	})
+	a.Handle("test.mute", func(context.Context, *api.Call) error { peers.mute.Store(true); return nil })
 	a.Handle("test.delayed", func(context.Context, *api.Call) error {
 		if peers.delayed.Load() == nil {
 			return errno.New(errno.NotFound, "", 0, "no request is delayed")

@@ -113,14 +113,14 @@ func TestNodeLeavesUnasked(t *testing.T) {
 	if out, err := m.onnode(2, "true").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	testkit.Must(t, m.call("test.silence")) // affects the pooled stream
+	testkit.Must(t, m.call("test.mute")) // the first command's stream may not be in the pool yet
 	cmd := m.onnode(2, "true")
 	var said strings.Builder
 	cmd.Stderr = &said
 	testkit.Must(t, cmd.Start())
 	end := time.AfterFunc(testkit.Patience, func() { _ = cmd.Process.Kill() })
 	defer end.Stop()
-	testkit.Eventually(t, "the order is lost", func() bool { return m.call("test.lost") == nil })
+	testkit.Eventually(t, "the request is lost", func() bool { return m.call("test.delayed") == nil })
 	testkit.Must(t, m.call("test.cut"))
 	testkit.Must(t, m.call("test.down2"))
 	_ = cmd.Wait()
