@@ -89,10 +89,14 @@ func (m *machine) session(conn fdConn, l *life, p *execParams) sessionEnd {
 	case !ws.Signaled():
 		return sessionEnd{Code: ws.ExitStatus()}
 	case ws.Signal() == unix.SIGKILL:
+		var limit <-chan time.Time // none after a crash, which can take long on a busy host
+		if m.get().Cause != causeCrash {
+			limit = time.After(deathWait)
+		}
 		select {
 		case <-l.done:
 			return sessionEnd{Code: 255, Error: fmt.Sprintf("node %d went off: %s", m.n, m.get().Cause)}
-		case <-time.After(deathWait):
+		case <-limit:
 		}
 	}
 	return sessionEnd{Code: 128 + int(ws.Signal()), Signal: int(ws.Signal())}

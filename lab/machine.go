@@ -257,6 +257,9 @@ func endCause(state *os.ProcessState, err error) (cause string, reboot bool) {
 	return fmt.Sprintf("PID 1 ended with status %d", state.ExitCode()), false
 }
 
+// causeCrash is the Cause of a node from the start of crash until it is turned on again.
+const causeCrash = "crashed"
+
 // crash is a power cut.
 func (m *machine) crash() error {
 	m.op.Lock()
@@ -264,7 +267,7 @@ func (m *machine) crash() error {
 	m.mu.Lock()
 	l, state := m.life, m.now.State
 	if l != nil {
-		m.now.Cause = "crashed"
+		m.now.Cause = causeCrash
 	}
 	m.mu.Unlock()
 	if l == nil {
