@@ -27,7 +27,7 @@ const (
 	surrogateProgram = keeper.RunDir + "/idle/" + surrogateName
 )
 
-// standin reports whether a process of this node, with a PID of another one, is a stand-in or a surrogate.
+// standin reports whether a local process is a placeholder or runs the surrogate program.
 func (t *tree) standin(pid id.PID) bool {
 	status, err := t.status(uint32(pid), make([]byte, 1024))
 	named := func(name string) bool { return err == nil && bytes.HasPrefix(status, []byte("Name:\t"+name+"\n")) }

@@ -368,15 +368,15 @@ func (t *Table) nodes() []id.Node {
 	return ns
 }
 
-// place says how a PID that exists on this node is to be shown: as a local process, or
-// as what is known of the one elsewhere that it stands for (nil: nothing). standin tells whether a PID
-// of another node is that of a stand-in; otherwise its process lives here, whatever other nodes tell.
+// place reports how to show a PID that exists on this node: as a local process, or as the remote process q that it
+// represents, which is nil if unknown. standin reports whether a PID is a placeholder. A process with another node's
+// PID that is not a placeholder runs here, whatever other nodes publish.
 func (t *Table) place(pid id.PID, standin func(id.PID) bool) (q *process, local bool) {
 	t.mu.Lock()
 	q, self, hidden := t.get(pid), t.self, t.hidden[pid]
 	t.mu.Unlock()
 	switch home := pid.Home(); {
-	case hidden:
+	case hidden && standin(pid): // t.hidden lags, and a placeholder may have become a process since
 		return q, false
 	case home == self: // else it is a surrogate; until the other node tells of the process, all there is
 		return q, q == nil

@@ -120,8 +120,12 @@ func TestTable(t *testing.T) {
 		}
 		c.Placed = nil // the news names each arrival once
 	}
-	if q, local := tab.place(one, standin); local || q != nil {
-		t.Errorf("nobody's: %+v, local %v", q, local)
+	if q, local := tab.place(one, func(id.PID) bool { return true }); local || q != nil {
+		t.Errorf("a placeholder is %+v, local %v", q, local)
+	}
+	// The placeholder has become a restarted process, and the node daemon has not said so yet.
+	if _, local := tab.place(one, standin); !local {
+		t.Error("a process that was a placeholder is hidden")
 	}
 	if n := tab.lives(one + 1); n != 3 || tab.lives(one) != 0 {
 		t.Errorf("it lives on node %d", n)
