@@ -112,8 +112,9 @@ func (c *Cluster) ExpectStatus(user []string, script string, status int, stdout,
 	got := c.RunLogin(1, "", slices.Concat(user, []string{"sh", "-c", script})...)
 	if got.Status != status || !regexp.MustCompile(stdout).MatchString(got.Stdout) ||
 		!regexp.MustCompile(stderr).MatchString(got.Stderr) {
-		c.T.Errorf("%s: status %d, want %d\nstdout %q, want a match of %q\nstderr %q, want a match of %q",
-			script, got.Status, status, got.Stdout, stdout, got.Stderr, stderr)
+		// The script is last, because the summary of a test run has only the first lines of a message.
+		c.T.Errorf("status %d, want %d\nstdout %q\n  want %q\nstderr %q\n  want %q\nscript: %s",
+			got.Status, status, got.Stdout, stdout, got.Stderr, stderr, script)
 	}
 }
 
