@@ -200,3 +200,29 @@ EOF`, "has moved")
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
 }
+
+// TestScriptOnSharedInput: bash does not lose the rest of a script that it reads from its standard input.
+func TestScriptOnSharedInput(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 2)
+	for _, tc := range []struct{ command, want string }{
+		{"bash <script", "bash reads its commands\n1"},
+		{"bash -eo pipefail -s x <script", "bash reads its commands\n1"},
+		{"bash script </etc/passwd", "2"},
+		{"bash -c '. ./script' </etc/passwd", "2"},
+	} {
+		c.Expect(nil, harness.DialogPrelude+`cd $(mktemp -dp /srv)
+printf '%s\n' 'sh -c "echo \$\$ >child; exec sleep 600" || :' 'sh -c "echo second"' 'echo third' >script
+`+tc.command+` 2>/dev/null & P=$!
+until [ -s child ]; do sleep 0.01; done; asleep $(cat child)
+migrate 2 $P 2>&1 | grep -o 'bash reads its commands'; where_pid $P; kill $(cat child); wait $P`,
+			"^"+tc.want+"\nsecond\nthird\n$")
+	}
+	c.Expect(nil, harness.DialogPrelude+`cd $(mktemp -dp /srv)
+printf '%s\n' 'sh -c "echo \$\$ >child; exec sleep 600" || :' 'sh -c "echo second >>out"' 'echo third >>out' \
+	'echo >ended' >script
+setsid -f sh -c 'echo $$ >pid; exec bash' <script >/dev/null 2>&1
+until [ -s child ]; do sleep 0.01; done; asleep $(cat child)
+migrate -j 2 $(cat pid) >/dev/null; kill $(cat child); until [ -s ended ]; do sleep 0.01; done; cat out`,
+		"^second\nthird\n$")
+}

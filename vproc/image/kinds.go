@@ -110,6 +110,8 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 			return why
 		} else if f.mode() != unix.O_WRONLY && s.justForked(pid) { // lseek(2) is not given up for a moment's sake
 			return fmt.Errorf("%w; %w", why, socket.ErrBusy)
+		} else if f.mode() != unix.O_WRONLY && isBashOnStdin(s.p.PID) {
+			return fmt.Errorf("%w, and bash reads its commands from standard input; use `migrate -j`", why)
 		}
 		return s.serve(f, true, why)
 	}
