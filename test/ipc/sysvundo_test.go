@@ -24,6 +24,15 @@ func sysvUndoAfterSetuid(c *harness.Cluster) {
 semop(s, (0, 1, UNDO)), Child(lambda: semop(s, (0, 1, 0), (0, -1, 0))).result(), os.setgroups([]), os.setgid(79), os.setuid(79)
 for _ in sys.stdin: print(values(s, 1))`)+"; ask; migrate 3 $P 2>&1 | grep -o SEM_UNDO; ask; end; ipcrm -a",
 		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
+	// A job and a saved process leave no surrogate on their home node either.
+	c.Expect(nil, harness.DialogPrelude+"run "+withSysV(`s = call("semget", 0, 1, 0o604)
+semop(s, (0, 1, UNDO)), os.setgroups([]), os.setgid(79), os.setuid(79)
+for _ in sys.stdin: print(values(s, 1))`)+"; ask; ssi checkpoint -k $P /tmp/img 2>&1 | grep -o SEM_UNDO; ask; end",
+		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
+	c.Expect(nil, "P=$(setsid -f "+withSysV(`s = call("semget", 0, 1, 0o604)
+semop(s, (0, 1, UNDO)), os.setgroups([]), os.setgid(79), os.setuid(79), print(os.getpid()), os.dup2(2, 1)
+import signal; signal.pause()`)+` </dev/null 2>/dev/null)
+migrate -j 2 $P 2>&1 | grep -o SEM_UNDO; where_pid $P; kill $P; ipcrm -a`, "^SEM_UNDO\n1\n$")
 }
 
 // sysvFrozenNode checks that lists and counts wait instead of leaving out a node that does not answer.

@@ -86,7 +86,7 @@ func CheckNoUndo(p *inject.Process) error {
 		return fmt.Errorf("it holds semaphore %d of set %d with SEM_UNDO; %w", all[0].Number, all[0].Set,
 			socket.ErrBusy)
 	}
-	return nil
+	return CheckLastUndo(p)
 }
 
 // CheckUndo fails if a process may have operated on a semaphore that it may no longer alter, as after setuid(2).
@@ -104,7 +104,15 @@ func CheckUndo(p *inject.Process, uid, gid uint32) error {
 		}
 		changed = changed || differs("Uid", uid) || differs("Gid", gid)
 	}
-	if set, found := semopOf(p).Forfeited(p.PID, changed); found {
+	return checkForfeited(p, changed)
+}
+
+// CheckLastUndo is CheckUndo for a process whose earlier credentials are unknown. It finds only a semaphore on which
+// the process was the last to operate.
+func CheckLastUndo(p *inject.Process) error { return checkForfeited(p, false) }
+
+func checkForfeited(p *inject.Process, changedCredentials bool) error {
+	if set, found := semopOf(p).Forfeited(p.PID, changedCredentials); found {
 		return fmt.Errorf(
 			"it may have SEM_UNDO adjustments in semaphore set %d, but no longer has permission to alter the set", set)
 	}

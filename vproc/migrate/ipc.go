@@ -15,14 +15,18 @@ func (eng *Engine) resumeIPC(p *inject.Process, notifications [][]byte) {
 	}
 }
 
-// saveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
-// cannot be passed; elsewhere nothing would.
-func (m *source) saveUndo() error {
-	if way, guest := m.route.(*guestRoute); guest {
+// saveUndo passes the SEM_UNDO adjustments of a departing process to iod. A surrogate keeps those that cannot be
+// passed. A guest or a member of a job leaves no surrogate, and is refused if it has such an adjustment.
+func (m *source) saveUndo() (err error) {
+	switch way := m.route.(type) {
+	case *guestRoute:
 		uid, gid := way.cmd.User()
-		if err := image.CheckUndo(m.p, uid, gid); err != nil {
-			return err
-		}
+		err = image.CheckUndo(m.p, uid, gid)
+	case *jobRoute:
+		err = image.CheckLastUndo(m.p)
+	}
+	if err != nil {
+		return err
 	}
 	return image.LeaveUndo(m.p)
 }
