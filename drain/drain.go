@@ -62,10 +62,12 @@ type Move struct {
 	Migrations []api.Migration `json:"migrations"`
 }
 
-// Remnant is a job that has not moved.
+// Remnant is a job that still depends on a node.
 type Remnant struct {
 	Job    api.Job `json:"job"`
 	Reason string  `json:"reason"`
+	// Forced is set if Drainer.Force has migrated the job anyway. It loses what it still uses on the node.
+	Forced bool `json:"forced,omitempty"`
 }
 
 // Result is what a drain has left on its node.
@@ -110,9 +112,9 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 	if result, err = p.run(ctx); err != nil {
 		return nil, err
 	}
-	for _, r := range result.Jobs {
-		if r.Job.Kind != api.JobLogin && len(r.Job.PIDs) > 0 {
-			_ = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) // the result has the first reason
+	for i, r := range result.Jobs {
+		if r.Job.Kind != api.JobLogin && len(r.Job.PIDs) > 0 { // after an error, the result has the first reason
+			result.Jobs[i].Forced = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) == nil
 		}
 	}
 	p.forced = true
@@ -213,7 +215,7 @@ func (p *pass) result(s api.Survey) *Result {
 			continue
 		}
 		err := cmp.Or(p.failures[job.PID], errors.New("it started or changed during the drain"))
-		r.Jobs = append(r.Jobs, Remnant{job, err.Error()})
+		r.Jobs = append(r.Jobs, Remnant{Job: job, Reason: err.Error()})
 	}
 	return r
 }
@@ -376,7 +378,8 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 		p.Moved(Move{job, done.With})
 	}
 	if done.Stranded != "" {
-		p.stranded = append(p.stranded, Remnant{job, "its address has not followed it: " + done.Stranded})
+		p.stranded = append(p.stranded,
+			Remnant{Job: job, Reason: "its address has not followed it: " + done.Stranded})
 	}
 	if e, ours := errors.AsType[*errno.Error](err); ours { // the caller names the job and its node
 		_, reason, _ := strings.Cut(e.Text, "cannot migrate the processes: ")

@@ -50,7 +50,11 @@ func (r *Result) Describe(node id.Node) (lines []string) {
 			fmt.Sprintf("The login of user %d (process %d) ends with node %d.", job.UID, job.PID, node))
 	}
 	for _, left := range r.Jobs {
-		lines = append(lines, fmt.Sprintf("%s depends on node %d: %s", Name(left.Job), node, left.Reason))
+		format := "%s depends on node %d: %s"
+		if left.Forced {
+			format = "%s runs elsewhere, but loses what it still uses on node %d: %s"
+		}
+		lines = append(lines, fmt.Sprintf(format, Name(left.Job), node, left.Reason))
 	}
 	for _, object := range r.Objects {
 		lines = append(lines, fmt.Sprintf("Node %d has %s.", node, object))

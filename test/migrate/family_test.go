@@ -1,6 +1,7 @@
 package migrate_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/internal/api"
@@ -163,7 +164,8 @@ setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	const moved = `^Job \d+ .* has moved from node 3 to node [12], .*\n`
 	c.ExpectStatus(nil, "clusternode_shutdown -h --drain -N 3", 1, moved+lost+"$", "work would be lost with node 3")
 	c.WaitState(1, 3, api.Up)
-	c.Expect(nil, "clusternode_shutdown -h --drain --force -N 3", moved+lost+"Node 3: poweroff now.\n$")
+	forced := strings.Replace(lost, "depends on", "runs elsewhere, but loses what it still uses on", 1)
+	c.Expect(nil, "clusternode_shutdown -h --drain --force -N 3", moved+forced+"Node 3: poweroff now.\n$")
 	c.WaitState(1, 3, api.Down)
 	c.Expect(nil, "where_pid $(pgrep -xf 'sleep 98763')", "^1\n$")
 	c.Expect(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")
