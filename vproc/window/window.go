@@ -138,10 +138,24 @@ func (w *Watcher) begin() error {
 			to = w.end - bootFirst + rand.Int64N(bootSpread)
 			w.booting.Store(true)
 		}
-		_, err = w.file.WriteAt(strconv.AppendInt(nil, to, 10), 0)
-		return err
+		return w.setLast(to)
 	}
 	return nil
+}
+
+// setLast makes the kernel continue after the PID to. The kernel stores ns_last_pid without pidmap_lock
+// (pid_ns_ctl_handler in kernel/pid_namespace.c), so an allocation that is in progress can undo the write.
+func (w *Watcher) setLast(to int64) error {
+	for range tries {
+		if _, err := w.file.WriteAt(strconv.AppendInt(nil, to, 10), 0); err != nil {
+			return err
+		}
+		sys.AwaitPIDAllocations()
+		if last, err := number(w.file); err != nil || last >= to && last < to+spread {
+			return err
+		}
+	}
+	return errors.New("ns_last_pid does not keep its value: another program writes it")
 }
 
 // Open makes the whole window available. After a boot, processes get PIDs that are otherwise rare until then, because
@@ -150,7 +164,7 @@ func (w *Watcher) Open() {
 	if !w.booting.Swap(false) {
 		return
 	}
-	if _, err := w.file.WriteAt(strconv.AppendInt(nil, w.first+reserved+rand.Int64N(spread), 10), 0); err != nil {
+	if err := w.setLast(w.first + reserved + rand.Int64N(spread)); err != nil {
 		w.log.Warn("cannot set the next PID", "op", "window", "err", err)
 	}
 }
@@ -224,7 +238,7 @@ func (w *Watcher) look() (int64, error) {
 		if !rewind {
 			return last, limit
 		}
-		if _, err := w.file.WriteAt(strconv.AppendInt(nil, to, 10), 0); err != nil {
+		if err := w.setLast(to); err != nil {
 			return w.end, err
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -131,8 +134,42 @@ func inside() int {
 		return fail("after the stray:", pid, err)
 	}
 	w.Stop()
+	if err := beginWhileCloning(node); err != nil {
+		return fail(err)
+	}
 	fmt.Println("OK")
 	return 0
+}
+
+// beginWhileCloning checks that a concurrent clone(2) does not undo the start of the range.
+func beginWhileCloning(node id.Node) error {
+	first, end := node.Window()
+	w := &Watcher{first: int64(first), end: int64(end)}
+	defer w.close()
+	if err := w.open(); err != nil {
+		return err
+	}
+	var stop atomic.Bool
+	var cloning sync.WaitGroup
+	defer cloning.Wait()
+	defer stop.Store(true)
+	cloning.Go(func() {
+		for !stop.Load() {
+			_ = sys.OnThread(func() error { return nil })
+		}
+	})
+	for i := range 50_000 {
+		if _, err := w.file.WriteAt([]byte("1000"), 0); err != nil {
+			return err
+		} else if err := w.begin(); err != nil {
+			return err
+		} else if last, err := number(w.file); err != nil {
+			return err
+		} else if last < w.first {
+			return fmt.Errorf("after start %d, the last PID is %d", i, last)
+		}
+	}
+	return nil
 }
 
 func TestInNamespace(t *testing.T) {
