@@ -28,6 +28,7 @@ const (
 type rolling struct {
 	env                        *Env
 	on, dryRun, resume, cancel bool
+	firmware                   bool
 	nodes                      []string
 }
 
@@ -38,6 +39,7 @@ func (r *rolling) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&r.dryRun, "dry-run", false, "with --rolling: only report what would move and what would be lost")
 	f.BoolVar(&r.resume, "resume", false, "with --rolling: continue a round that has stopped, or watch one")
 	f.BoolVar(&r.cancel, "cancel", false, "with --rolling: end the round")
+	f.BoolVar(&r.firmware, "firmware", false, "with --rolling: reboot through the firmware, not by kexec")
 	exclusive(cmd, "rolling", "kexec", "kernel")
 	exclusive(cmd, "dry-run", "resume", "cancel")
 	exclusive(cmd, "node", "resume", "cancel")
@@ -45,11 +47,11 @@ func (r *rolling) addFlags(cmd *cobra.Command) {
 
 // misused reports whether one of its flags was given without --rolling.
 func (r *rolling) misused() bool {
-	return !r.on && (r.dryRun || r.resume || r.cancel || len(r.nodes) > 0)
+	return !r.on && (r.dryRun || r.resume || r.cancel || r.firmware || len(r.nodes) > 0)
 }
 
 func (r *rolling) run(ctx context.Context, force bool) (err error) {
-	p := api.RoundParams{Action: api.RoundStart, Force: force, Caller: id.PID(os.Getpid())}
+	p := api.RoundParams{Action: api.RoundStart, Force: force, Firmware: r.firmware, Caller: id.PID(os.Getpid())}
 	before, err := Call[api.Round](ctx, r.env, api.MethodRound, api.RoundParams{})
 	if err != nil {
 		return err

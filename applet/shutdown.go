@@ -60,9 +60,9 @@ line of the running kernel.
 
 --rolling reboots all nodes, one at a time, and no job ends. For each node it checks
 the quorum, hands over the leadership, moves the jobs away like ssi drain, reboots,
-waits until the node is healthy, and brings the jobs back. A node uses kexec if a
-kernel is loaded on it. The leader carries out the round, so it survives this command.
-It stops at the first problem. With -f it goes on even if work would be lost.`,
+waits until the node is healthy, and brings the jobs back. A node starts its next
+kernel by kexec if it can. The leader carries out the round, so it survives this
+command. It stops at the first problem. With -f it goes on even if work would be lost.`,
 		Example: `  reboot
   reboot --kernel /boot/vmlinuz-6.12 --initrd /boot/initrd.img-6.12
   ssi reboot --rolling --dry-run
@@ -70,7 +70,7 @@ It stops at the first problem. With -f it goes on even if work would be lost.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case round.misused():
-				return Usagef("--node, --dry-run, --resume and --cancel require --rolling")
+				return Usagef("--node, --dry-run, --resume, --cancel and --firmware require --rolling")
 			case round.on:
 				return round.run(cmd.Context(), force)
 			case kernel != "":

@@ -64,7 +64,7 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 		c.status.Nodes[p.Node-1].State = p.State
 	case api.ShutdownParams:
 		c.status.Nodes[p.Node-1].Incarnation++
-		c.events = append(c.events, fmt.Sprint("reboot ", p.Node))
+		c.events = append(c.events, fmt.Sprint(map[bool]string{false: "reset ", true: "reboot "}[p.Kexec], p.Node))
 		for pid, host := range c.hosts {
 			if host == p.Node {
 				c.events = append(c.events, fmt.Sprint("lost ", pid))
@@ -104,9 +104,9 @@ func TestRoundStopsAndResumes(t *testing.T) {
 		}
 
 		c.pinned = 0
-		round = c.roll(t, round, api.RoundParams{Action: api.RoundResume})
+		round = c.roll(t, round, api.RoundParams{Action: api.RoundResume, Firmware: true})
 		testkit.Equal(t, "finished", round.Finished(), true)
-		testkit.Equal(t, "the events", c.events, []string{"reboot 1", "reboot 2", "reboot 3"})
+		testkit.Equal(t, "the events", c.events, []string{"reboot 1", "reboot 2", "reset 3"})
 		testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 2, jobOf3: 3})
 	})
 }

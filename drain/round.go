@@ -209,7 +209,7 @@ func (r *roll) reboot(ctx context.Context, node id.Node) (err error) {
 		}
 		if info.Incarnation == r.Before.Life && info.Works() && !ordered {
 			if err := r.Call(ctx, api.MethodClusterShutdown, api.ShutdownParams{Node: node, Action: api.ActionReboot,
-				Kexec: true, Message: "ssi reboot --rolling"}, nil); err != nil {
+				Kexec: !r.Firmware, Message: "ssi reboot --rolling"}, nil); err != nil {
 				return err
 			}
 			ordered = true
@@ -276,13 +276,14 @@ func Change(r api.Round, p api.RoundParams) (api.Round, error) {
 		slices.ContainsFunc(p.Nodes, func(n id.Node) bool { return !n.Valid() })):
 		return r, errno.New(errno.Invalid, "", 0, "a rolling reboot needs a list of node numbers")
 	case p.Action == api.RoundStart:
-		return api.Round{Nodes: p.Nodes, Force: p.Force, Caller: p.Caller}, nil
+		return api.Round{Nodes: p.Nodes, Force: p.Force, Firmware: p.Firmware, Caller: p.Caller}, nil
 	case p.Action != api.RoundResume && p.Action != api.RoundCancel:
 		return r, errno.New(errno.Invalid, "", 0, "unknown action %q", p.Action)
 	case r.Finished():
 		return r, errno.New(errno.NotFound, "", 0, "no rolling reboot is in progress")
 	case p.Action == api.RoundResume:
 		r.Stopped, r.Force, r.Caller = "", r.Force || p.Force, p.Caller
+		r.Firmware = r.Firmware || p.Firmware
 		return r, nil
 	}
 	if r.Phase != api.PhaseCheck && !r.Before.Drained {

@@ -16,6 +16,8 @@
 // Service.Refresh replaces the files after a kernel upgrade. The previous kernel stays in the list, for machines that
 // fail to start the new one (attempts).
 //
+// Service.FetchNext lets a running machine get its next kernel as its boot loader would, for kexec.
+//
 // Service.Build creates the boot files and runs as long as the node does, so a build continues after leadership
 // ends. If a file is replaced while being served, the service restarts and rechecks all files.
 //

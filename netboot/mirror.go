@@ -140,24 +140,33 @@ func (s *Service) newClient() *http.Client {
 	}}
 }
 
+// get returns the body of a successful GET request.
+func get(ctx context.Context, client *http.Client, url string) (io.ReadCloser, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	res, err := client.Do(req)
+	if err != nil {
+		return nil, err
+	} else if res.StatusCode != http.StatusOK {
+		_ = res.Body.Close()
+		return nil, fmt.Errorf("HTTP status %d", res.StatusCode)
+	}
+	return res.Body, nil
+}
+
 // fetch gets one file and puts it in place if it is the right one.
 func fetch(ctx context.Context, client *http.Client, url, to string, f File) (loader.Entry, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTime)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	body, err := get(ctx, client, url)
 	if err != nil {
 		return loader.Entry{}, err
 	}
-	res, err := client.Do(req)
-	if err != nil {
-		return loader.Entry{}, err
-	}
-	defer func() { _ = res.Body.Close() }()
-	if res.StatusCode != http.StatusOK {
-		return loader.Entry{}, fmt.Errorf("HTTP status %d", res.StatusCode)
-	}
+	defer func() { _ = body.Close() }()
 	return loader.Create(to, func(w io.Writer) error {
-		_, err := io.Copy(w, io.LimitReader(res.Body, f.Size+1))
+		_, err := io.Copy(w, io.LimitReader(body, f.Size+1))
 		return err
 	}, func(e loader.Entry) error {
 		if sum, ok := f.sum(); !ok || e.Size() != f.Size || e.Sum() != sum {

@@ -179,7 +179,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		boot.Work(ctx)
 	}})
 
-	a.addKernels(local, space.InView, boot)
+	kernels := a.addKernels(local, space.InView, boot)
 
 	a.add(Part{Name: "links", Run: func(ctx context.Context) error {
 		self.TellLinks(ctx, c)
@@ -199,7 +199,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		Machines: a.listMachines(machines), Reports: a.reports,
 	}
 	methods.Register(local)
-	orders := control.Orders{Cluster: c, Log: n.log, End: n.end}
+	orders := control.Orders{Cluster: c, Log: n.log, End: n.end, PrepareKexec: kernels.prepareKexec}
 	a.add(Part{Name: "orders", Run: func(ctx context.Context) error {
 		orders.Run(ctx)
 		return nil

@@ -48,7 +48,7 @@ type kernels struct {
 }
 
 func (a *assembly) addKernels(local *api.Server, inView func(context.Context, func() error) error,
-	service *netboot.Service) {
+	service *netboot.Service) *kernels {
 	k := &kernels{assembly: a, inView: inView, netboot: service, wake: make(chan struct{}, 1)}
 	k.memory = a.machine != nil && boot.InMemory()
 	k.disk = a.machine != nil && !k.memory && cfs.Takes(a.cfg.Root)
@@ -65,6 +65,7 @@ func (a *assembly) addKernels(local *api.Server, inView func(context.Context, fu
 		<-ctx.Done()
 		return nil
 	}})
+	return k
 }
 
 func (k *kernels) answer(_ context.Context, p api.KernelParams) (api.KernelStatus, error) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"ssi/cluster"
-	"ssi/init/boot"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/vproc/spawn"
@@ -150,7 +149,7 @@ func (n *role) end(action, cause string, kexec bool) {
 	case api.ActionHalt:
 		ending = keeper.Halt
 	case api.ActionReboot:
-		if ending = keeper.Reboot; kexec && n.machine != nil && boot.KernelLoaded() {
+		if ending = keeper.Reboot; kexec {
 			ending = keeper.Kexec
 		}
 	}

@@ -100,6 +100,8 @@ type Orders struct {
 	Log     *slog.Logger
 	// End ends this machine in order, as the action says; it is called once.
 	End func(action, cause string, kexec bool)
+	// PrepareKexec loads a kernel, and reports whether the machine can reboot by kexec.
+	PrepareKexec func(context.Context) bool
 }
 
 // maxWait is how long Run waits without looking at the clock, which somebody may
@@ -120,7 +122,10 @@ func (o *Orders) Run(ctx context.Context) {
 		wait := maxWait
 		if ord, ok := o.pending(); ok {
 			if wait = min(wait, time.Until(ord.At)); wait <= 0 {
-				o.End(ord.Action, cause(ord), ord.Kexec)
+				// If the daemon ends meanwhile, its successor finds the order.
+				if kexec := ord.Kexec && o.PrepareKexec(ctx); ctx.Err() == nil {
+					o.End(ord.Action, cause(ord), kexec)
+				}
 				return
 			}
 		} else if node := view.Get(o.Cluster.Self()); node.State == member.GoingDown &&

@@ -5,6 +5,8 @@
 // each change before making it, and can be interrupted at any point. The menu names a kernel only when all its files
 // are on the disk. GRUB tries a new kernel once, and starts the previous one until Update has run under the new one.
 //
+// NextBoot reads the menu, for a reboot by kexec.
+//
 // There are no goroutines. flock(2) prevents concurrent runs, and is inherited by the hooks. The disk holds at most
 // three copies, besides one in progress and a pinned one.
 //

@@ -17,6 +17,8 @@ const (
 	grubEnv    = "/boot/grub/grubenv"
 	updateGrub = "/usr/sbin/update-grub"
 	extlinux   = "/boot/extlinux/extlinux.conf"
+	// systemdBootEntry is relative to the EFI system partition.
+	systemdBootEntry = "/loader/entries/ssi.conf"
 
 	// trialVariable names, in GRUB's environment block, the kernel that has been tried.
 	trialVariable = "ssi_trial"
@@ -24,14 +26,27 @@ const (
 	begin, end = "# ssi: begin\n", "# ssi: end\n"
 )
 
+// menuFiles lists the files to which `ssi install` may have added an entry.
+func menuFiles() []string {
+	return []string{grubMenu, extlinux, "/boot/efi" + systemdBootEntry, "/efi" + systemdBootEntry,
+		"/boot" + systemdBootEntry}
+}
+
+// edit makes ssi's entry in one of menuFiles offer c.
+func edit(name, text string, c choice) string {
+	switch name {
+	case grubMenu:
+		return editGrub(text, c)
+	case extlinux:
+		return editExtlinux(text, c)
+	}
+	return retarget(text, c.next)
+}
+
 // writeMenu makes the entries that `ssi install` has added offer c. Each file is replaced atomically.
 func (u *update) writeMenu(ctx context.Context, c choice) error {
-	edits := map[string]func(string, choice) string{grubMenu: editGrub, extlinux: editExtlinux}
-	for _, esp := range []string{"/boot/efi", "/efi", "/boot"} {
-		edits[esp+"/loader/entries/ssi.conf"] = func(text string, c choice) string { return retarget(text, c.next) }
-	}
 	found := c.next == u.Running
-	for name, edit := range edits {
+	for _, name := range menuFiles() {
 		path := filepath.Join(u.Root, name)
 		old, err := os.ReadFile(path)
 		if os.IsNotExist(err) {
@@ -44,7 +59,7 @@ func (u *update) writeMenu(ctx context.Context, c choice) error {
 		if err != nil {
 			return err
 		}
-		text = edit(text, c)
+		text = edit(name, text, c)
 		if text != string(old) {
 			if err := u.writeEntries(path, text); err != nil {
 				return err
@@ -125,12 +140,7 @@ func (u *update) writePrevious(path, entry, fallback string) error {
 }
 
 // tried returns the kernel that GRUB has tried, or "".
-func (u *update) tried() string {
-	b, _ := os.ReadFile(filepath.Join(u.Root, grubEnv)) // without it nothing is recorded
-	_, rest, _ := strings.Cut(string(b), "\n"+trialVariable+"=")
-	release, _, _ := strings.Cut(rest, "\n")
-	return release
-}
+func (u *update) tried() string { return grubVariables(u.Root)[trialVariable] }
 
 func (u *update) forgetTrial(ctx context.Context) error {
 	err := u.run(ctx, "/usr/bin/grub-editenv", grubEnv, "unset", trialVariable)

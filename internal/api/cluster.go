@@ -244,7 +244,7 @@ const (
 
 // ShutdownParams asks a node to leave the cluster in order and to stop.
 type ShutdownParams struct {
-	// Kexec makes a reboot start the kernel that kexec(8) has loaded on the node, if there is one.
+	// Kexec makes a reboot skip the firmware, if the node has loaded a kernel or can load its next one.
 	Kexec bool `json:"kexec,omitempty"`
 
 	Node    id.Node       `json:"node,omitempty"` // 0: the node that is asked

@@ -98,6 +98,8 @@ type RoundParams struct {
 	Nodes  []id.Node `json:"nodes,omitempty"`  // for RoundStart, in order
 	Force  bool      `json:"force,omitempty"`  // go on even if work or the quorum would be lost
 	Caller id.PID    `json:"caller,omitempty"` // see SurveyParams
+
+	Firmware bool `json:"firmware,omitempty"` // do not use kexec
 }
 
 // Round is the state of a rolling reboot. The leader carries it out, so it survives the reboot of any node.
@@ -108,6 +110,7 @@ type Round struct {
 	Stopped   string     `json:"stopped,omitempty"`   // why it waits for RoundResume or RoundCancel
 	Cancelled bool       `json:"cancelled,omitempty"` // Nodes then has only the finished ones
 	Force     bool       `json:"force,omitempty"`
+	Firmware  bool       `json:"firmware,omitempty"`
 	Caller    id.PID     `json:"caller,omitempty"`
 
 	Log     []string `json:"log,omitempty"`     // the latest sentences about its progress

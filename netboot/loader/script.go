@@ -1,9 +1,11 @@
 package loader
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 )
@@ -29,6 +31,8 @@ type Boot struct {
 const (
 	maxWait = 32     // seconds: the longest pause between two attempts
 	stalled = 20_000 // milliseconds without a byte until a download has failed
+
+	ipxeBootIF = " BOOTIF=01-${netX/mac:hexhyp}"
 )
 
 // IPXE writes a script for iPXE. It loads kernel and initramfs by HTTP and says
@@ -46,7 +50,7 @@ func (b Boot) IPXE() ([]byte, error) {
 	}
 	if b.BootIF {
 		// netX is the interface that was opened last: the one that this script came by.
-		args = strings.TrimSpace(args + " BOOTIF=01-${netX/mac:hexhyp}")
+		args = strings.TrimSpace(args + ipxeBootIF)
 	}
 	base := b.url()
 	var s strings.Builder
@@ -76,6 +80,22 @@ func (b Boot) IPXE() ([]byte, error) {
 	}
 	line("goto again")
 	return []byte(s.String()), nil
+}
+
+// ReadIPXE returns the file names and the command line in a script that Boot.IPXE has written. bootIF becomes the
+// value of the parameter BOOTIF, which is omitted if bootIF is "".
+func ReadIPXE(script []byte, bootIF string) (kernel, initramfs, cmdline string, err error) {
+	const file = ` .* http://[^/]+/(.+)\?mac=.*\n`
+	m := regexp.MustCompile(`\nkernel` + file + `initrd` + file + `imgargs vmlinuz \S+ (.+) \|\| goto failed\n`).
+		FindStringSubmatch(string(script))
+	if m == nil {
+		return "", "", "", errors.New("it does not load a kernel and an initramfs")
+	}
+	cmdline, hasBootIF := strings.CutSuffix(m[3], ipxeBootIF)
+	if hasBootIF && bootIF != "" {
+		cmdline += " BOOTIF=" + bootIF
+	}
+	return m[1], m[2], cmdline, nil
 }
 
 // PXELINUX writes the configuration "pxelinux.cfg/default".

@@ -38,14 +38,16 @@ func KernelParams() []string {
 }
 
 // BootedFrom is the URL of the node that booted this machine, or "".
-func BootedFrom(words []string) string {
-	url := ""
+func BootedFrom(words []string) string { return strings.TrimSuffix(Param(words, clusterParam), "/") }
+
+// Param returns the last value of a kernel parameter, or "".
+func Param(words []string, key string) (value string) {
 	for _, word := range words {
-		if value, ok := strings.CutPrefix(word, clusterParam+"="); ok {
-			url = strings.TrimSuffix(value, "/")
+		if v, ok := strings.CutPrefix(word, key+"="); ok {
+			value = v
 		}
 	}
-	return url
+	return value
 }
 
 // Owned reports whether ssi is the init of this machine, so that its

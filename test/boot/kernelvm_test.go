@@ -202,9 +202,10 @@ debugfs -w -R "fallocate /var/lib/ssi/filler 0 $((free - 75000))" disk.img`)
 	s.await("ssi kernel", "kernel "+s.new+" did not start, so this machine has returned to "+s.old)
 	s.kernels("node2", s.old, s.old, "-")
 
-	s.step("it starts after a retry")
+	s.step("it starts after a retry, by kexec") // a reset would end the machine
 	s.Must(s.First, "ssi kernel --retry")
-	s.restart(second, 2)
+	begins(s.Machines, s.First, "ssi reboot --rolling --node 2")
+	ends(s.Machines, s.First)
 	s.kernels("node2", s.new, s.new, s.old)
 	s.Must(s.First, "ssi onnode 2 ip link add d0 type dummy")
 

@@ -76,6 +76,11 @@ func TestMachines(t *testing.T) {
 	m.WaitState(second, 3, "UP")
 	m.WaitOutput(m.First, "ssi cluster | grep -c voter", "3")
 
+	// A rolling reboot uses kexec: a reset would end this machine. It gets its current kernel parameters.
+	m.Must(m.First, "ssi chnode 2 --args chosen=later && ssi reboot --rolling --node 2")
+	m.OpenShell(second)
+	m.ExpectLine(second, "grep -o 'chosen=later BOOTIF=.*' /proc/cmdline", "chosen=later BOOTIF=01-52-54-00-55-00-02")
+
 	// The first node fails. A machine that awaits approval finds the new leader, and a new machine boots from it.
 	m.WaitOutput(second, "ls /var/lib/ssi/netboot", "linuxx64.efi.stub")
 	m.WaitOutput(third, "ls /var/lib/ssi/netboot", "linuxx64.efi.stub")
