@@ -2,7 +2,6 @@ package migrate_test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -25,12 +24,9 @@ print(len(answers))' `
 func TestGoServer(t *testing.T) {
 	t.Parallel()
 	testkit.Program(t, "nft")
-	binary := t.TempDir() + "/goserver"
-	harness.HostScript(t, "testdata/goserver", "CGO_ENABLED=0 go build -ldflags '-s -w' -o "+binary+" main.go")
-	program, err := os.ReadFile(binary)
-	testkit.Must(t, err)
+	program := goServer(t)
 	c := harness.StartOneRoot(t, 3)
-	if got := c.RunLogin(1, string(program), "sh", "-c", "cat >/srv/goserver; chmod +x /srv/goserver"); got.Status != 0 {
+	if got := c.RunLogin(1, program, "sh", "-c", "cat >/srv/goserver; chmod +x /srv/goserver"); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
 	c.Script(3, "cd /; setsid -f /srv/goserver </dev/null >/dev/null 2>&1")

@@ -34,29 +34,36 @@ func TestRebootInREADME(t *testing.T) {
 	}
 }
 
-// TestProgramsOutliveReboot: vim and make in tmux, a JVM, Node.js, nginx with a loopback backend and a command of
-// onnode survive the reboot of their node.
-func TestProgramsOutliveReboot(t *testing.T) {
-	testkit.Rotate(t)
+// TestRollingReboot: the programs of an ordinary user keep their PIDs and results while all nodes reboot, including
+// the server of the root and the node where the command was typed.
+func TestRollingReboot(t *testing.T) {
 	t.Parallel()
-	for _, program := range []string{"tmux", "vim", "java", "node", "nginx"} {
+	for _, program := range []string{"tmux", "vim", "java", "node", "nginx", "pgbench"} {
 		testkit.Program(t, program)
 	}
 	c := harness.StartCFS(t, 3, harness.WithProfile("wan"))
-	c.Install("programs.sh")
-	c.Script(1, "useradd -s /bin/sh worker; install -d -o worker /srv/w")
+	for path, text := range roundFiles(t) {
+		if got := c.RunLogin(1, text, "install", "/dev/stdin", "/"+path); got.Status != 0 {
+			t.Fatalf("%+v", got)
+		}
+	}
+	c.Script(1, "install -d -o nobody /srv/w")
 	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
-	const worker = "cd /srv/w; setpriv --reuid=worker --regid=worker --clear-groups "
-	c.Script(2, worker+"sh /srv/programs.sh")
-	c.WaitOutput(2, "cd /srv/w; echo *.ready", "java.ready node.ready onnode.ready")
-	const list = "ps -u worker -o pid=,comm= | grep -E 'tmux|vim|make|java|python3|nginx|node$'"
-	before := c.Script(2, list)
+	c.Script(2, "sh /srv/round.sh start")
+	c.WaitOutput(2, "sh /srv/round.sh ready", "ready")
+	before := c.Script(2, "sh /srv/round.sh list")
 
-	c.Script(1, "ssi reboot --rolling --node 2 --node 3")
-	c.ExpectEqual("the processes", c.Script(2, list), before)
-	c.Script(3, "touch /srv/w/go; "+worker+"tmux send -t edit ' more' Escape :wq Enter")
-	c.WaitMatch(1, "cd /srv/w; cat java.out make.out node.out onnode.out vim.out nginx.log",
-		"^right\n0\nright\nright\ntext more\n$")
+	c.StartJob(3, "round", "ssi reboot --rolling")
+	for n := range 3 {
+		waitRebooted(c, n+1)
+	}
+	c.WaitMatch(1, "clreg get "+api.KeyRound, "All 3 nodes have rebooted")
+	log := c.Script(1, "clreg get "+api.KeyRound)
+	t.Log(strings.ReplaceAll(log, `","`, "\n"))
+	logPauses(t, log)
+	c.ExpectEqual("the processes and the shared memory", c.Script(2, "sh /srv/round.sh list"), before)
+	c.Script(2, "sh /srv/round.sh ready; sh /srv/round.sh finish")
+	c.WaitMatch(1, "echo "+wholeOutput, "^"+wholeResults+"\n$")
 }
 
 // TestPowerCutDuringRound: the loss of a second node ends only its own job, although the cluster has no quorum until

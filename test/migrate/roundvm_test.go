@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -21,16 +20,9 @@ import (
 	"ssi/test/harness"
 )
 
-// clockJobs starts a Go server, and a client that checks the clocks of the vDSO between its requests.
-const clockJobs = `
-job server ../goserver
-job clocks /usr/bin/python3 -c 'import http.client, os, time
-while os.system("ss -Hltn sport = :8080 | grep -q ."): time.sleep(1)
-c, answers, last = http.client.HTTPConnection("127.0.0.1", 8080), set(), 0
-while not os.path.exists("go"):
-    c.request("GET", "/"); answers.add(c.getresponse().read()); open("clocks.ready", "w").close()
-    now = time.monotonic(); assert now > last and time.time() > 1e9; last = now; time.sleep(1)
-print(len(answers), "connection")'`
+// roundPackages are the packages that testdata/round.sh and kexec need.
+const roundPackages = "curl,default-jre-headless,gcc,kexec-tools,libc6-dev,make,nginx-light,nodejs,postgresql,python3," +
+	"tmux,vim,xz-utils"
 
 // roundTime limits the reboot of three emulated machines.
 const roundTime = 20 * time.Minute
@@ -91,8 +83,9 @@ func askVirtual(t *testing.T, outside *vm.Netns) (stop func()) {
 	}
 }
 
-// rollMachines reboots all machines from the console of the first, and checks their kernels.
-func rollMachines(m *harness.Machines, kernel string) {
+// rollMachines reboots all machines from the console of the first, checks their kernels, and returns the
+// round's log.
+func rollMachines(m *harness.Machines, kernel string) string {
 	m.T.Helper()
 	m.First.Type("ssi reboot --rolling")
 	ctx, cancel := context.WithTimeout(m.T.Context(), roundTime)
@@ -110,6 +103,7 @@ func rollMachines(m *harness.Machines, kernel string) {
 	}
 	m.T.Log(strings.ReplaceAll(round, `","`, "\n"))
 	m.ExpectLine(m.First, "echo $(for n in 1 2 3; do ssi onnode $n uname -r; done | sort -u)", kernel)
+	return round
 }
 
 // TestMachinesRollingReboot: jobs keep their PIDs and results while three machines change to a newer kernel by kexec,
@@ -117,16 +111,11 @@ func rollMachines(m *harness.Machines, kernel string) {
 func TestMachinesRollingReboot(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	older, newer, binary := vmtest.OlderKernel(t), vmtest.CloudKernel(t), t.TempDir()+"/goserver"
-	harness.HostScript(t, "testdata/goserver", "CGO_ENABLED=0 go build -ldflags '-s -w' -o "+binary+" main.go")
-	server, err := os.ReadFile(binary)
-	testkit.Must(t, err)
+	older, newer := vmtest.OlderKernel(t), vmtest.CloudKernel(t)
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Direct: true, Unencrypted: true, Count: 3, Voters: 3,
-		Kernel: vmtest.OlderKernel, ExtraPackages: "kexec-tools,make,python3,tmux,xz-utils",
-		Files: map[string]string{"srv/goserver": string(server), "srv/processes": roundProcesses,
-			"srv/jobs": strings.ReplaceAll(roundJobs, "sleep 0.1", "sleep 2") + clockJobs},
+		Kernel: vmtest.OlderKernel, ExtraPackages: roundPackages, Files: roundFiles(t),
 		Prepare: func(root string) error { return addKernel(t, root, newer) }})
-	reboots := func(s *vm.Spec) { s.Reboot, s.Memory = true, 1024 }
+	reboots := func(s *vm.Spec) { s.Reboot, s.Memory = true, 2048 }
 	m.First = m.StartInstalled("first", 1, disk, reboots)
 	m.InitClusterInCFS()
 	for _, n := range []int{2, 3} {
@@ -134,10 +123,10 @@ func TestMachinesRollingReboot(t *testing.T) {
 		m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d %s", n, harness.RootTypeCommand), "fuse.cfs")
 	}
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
-	m.Must(m.First, "mkdir -m 777 /srv/w; ssi onnode 2 setpriv --reuid=65534 --regid=65534 --clear-groups sh -e /srv/jobs")
-	m.WaitOutput(m.First, harness.SlowPoll+"echo $(ssi onnode 2 ssi localview pgrep -c -r T -u 65534) /srv/w/*.ready",
-		"1 /srv/w/clocks.ready /srv/w/pool.ready")
-	m.Must(m.First, "ssi onnode 2 ssi localview sh /srv/processes >/srv/before")
+	const round = "PAUSE=3 ssi onnode 2 sh /srv/round.sh "
+	m.Must(m.First, "install -d -o nobody /srv/w; "+round+"start")
+	m.WaitOutput(m.First, harness.SlowPoll+"echo is $("+round+"ready)", "is ready")
+	m.Must(m.First, round+"list >/srv/before")
 	m.Must(m.First, `printf '[cvip]\naddress = ["`+roundVIP+`"]\n' >>/etc/ssi/ssi.toml; ssi reload; ssi port add 8080`)
 	m.WaitOutput(m.First, "ssi cluster -v", "by direct routing")
 	m.WaitOutput(m.First, harness.SlowPoll+"echo routes $(for n in 1 2 3; do ssi onnode $n cat /proc/net/ip_vs; done | grep -c Route)",
@@ -145,10 +134,12 @@ func TestMachinesRollingReboot(t *testing.T) {
 	defer askVirtual(t, m.Netns("ic", "eth0", "10.55.0.200/24"))()
 
 	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
+	var log string
 	for _, kernel := range []string{newer.Version, older.Version} {
-		rollMachines(m, kernel)
-		m.Must(m.First, "ssi onnode 2 ssi localview sh /srv/processes | diff /srv/before -")
+		log += rollMachines(m, kernel)
+		m.Must(m.First, round+"list | diff /srv/before - && "+round+"ready")
 	}
-	m.Must(m.First, "ssi onnode 3 touch /srv/w/go")
-	m.WaitOutput(m.First, harness.SlowPoll+roundOutput+" $(cat clocks.out server.out)", roundResults+" 1 connection")
+	logPauses(t, log)
+	m.Must(m.First, round+"finish")
+	m.WaitOutput(m.First, harness.SlowPoll+"echo results "+wholeOutput+" end", "results "+wholeResults+" end")
 }
