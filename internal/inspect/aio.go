@@ -39,7 +39,7 @@ func (in *Inspector) AIOContexts(pid int) (map[uint64]AIOContext, error) {
 
 func aioContexts(program, pid int) (map[uint64]AIOContext, error) {
 	all := map[uint64]AIOContext{}
-	err := each(program, pid, func(id, capacity, references uint64) bool {
+	err := each(program, sys.Tasks{TID: pid}, func(id, capacity, references uint64) bool {
 		all[id] = AIOContext{uint32(capacity), int64(references) - 1} // ioctx_alloc in fs/aio.c takes one
 		return true
 	})

@@ -5,6 +5,8 @@ import (
 
 	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // Descriptor is a file descriptor of a process.
@@ -24,7 +26,7 @@ func (in *Inspector) Descriptors(pid int) (map[uint64][]Descriptor, error) {
 func collect(program, pid int, wanted func(inode, file uint64) bool) (map[uint64][]Descriptor, error) {
 	found := map[uint64][]Descriptor{}
 	var incomplete error
-	err := each(program, pid, func(ids, file, inode uint64) bool {
+	err := each(program, sys.Tasks{TID: pid}, func(ids, file, inode uint64) bool {
 		if pid := int32(ids); pid == unfinished {
 			incomplete = unix.E2BIG
 		} else if pid != 0 && wanted(inode, file) { // 0: it has just been reaped

@@ -28,7 +28,7 @@ const (
 
 // Inspector has the loaded programs. It is safe for concurrent use.
 type Inspector struct {
-	descriptors, holders, mappings, mappedFiles int
+	descriptors, holders, mappings, mappedFiles, ports int
 
 	mu     sync.Mutex // guards the content of filter, and aio
 	filter *ebpf.Map
@@ -48,7 +48,7 @@ func Load() (*Inspector, error) {
 	}
 	in.holders = a.load("task", a.holders(in.filter.FD()))
 	in.descriptors, in.mappings = a.load("task_file", a.descriptors()), a.load("task_vma", a.mappings())
-	in.mappedFiles = a.load("task_vma", a.mappedFiles())
+	in.mappedFiles, in.ports = a.load("task_vma", a.mappedFiles()), a.loadPorts()
 	if err = a.err; err == nil {
 		err = in.checkFlags()
 	}
@@ -62,7 +62,7 @@ func Load() (*Inspector, error) {
 // Close unloads the programs. in may be nil.
 func (in *Inspector) Close() {
 	if in != nil {
-		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles} {
+		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles, in.ports} {
 			_ = unix.Close(program)
 		}
 		_, _ = in.filter.Close(), in.aio.Close()
@@ -169,10 +169,9 @@ func (a *assembler) load(iterator string, body asm.Instructions) int {
 	return fd
 }
 
-// each runs a program for a thread, or with 0 for all, and passes the words of each record to take until that returns
-// false.
-func each(program, tid int, take func(a, b, c uint64) bool) error {
-	fd, err := sys.Iterate(program, tid)
+// each runs a program, and passes the words of each record to take until that returns false.
+func each(program int, of sys.Tasks, take func(a, b, c uint64) bool) error {
+	fd, err := sys.Iterate(program, of)
 	if err != nil {
 		return err
 	}

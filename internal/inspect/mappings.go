@@ -9,6 +9,8 @@ import (
 
 	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // flagNames has the names in proc_pid_smaps(5) of the lower bits of vm_flags (include/linux/mm.h). It omits the bits
@@ -52,7 +54,7 @@ func (m Mapping) Flags() (names []string, ok bool) {
 func eachMapping(program, pid int, take func(start, end, value uint64)) error {
 	const tags = 1<<12 - 1
 	var lastStart, lastEnd uint64
-	return each(program, pid, func(start, end, value uint64) bool {
+	return each(program, sys.Tasks{TID: pid}, func(start, end, value uint64) bool {
 		if end&^tags < lastEnd || end&^tags == lastEnd && start&^tags == lastStart {
 			return false
 		}

@@ -41,11 +41,13 @@ func loadProgram(kind, attachType uint32, name, license string, hook uint32, cod
 	return -1, fmt.Errorf("BPF_PROG_LOAD: %w", e)
 }
 
-// Iterate returns a descriptor from which to read the output of an iterator over tasks. It visits one thread, or with
-// 0 all threads in the caller's PID namespace. See bpf(2).
-func Iterate(program, tid int) (int, error) {
-	task := &[4]uint32{uint32(tid)} // union bpf_iter_link_info
-	attr := struct {                // union bpf_attr for BPF_LINK_CREATE
+// Tasks selects one thread, or the threads of one process. Its zero value selects all in the caller's PID namespace.
+type Tasks struct{ TID, PID int }
+
+// Iterate returns a descriptor from which to read the output of an iterator over tasks. See bpf(2).
+func Iterate(program int, of Tasks) (int, error) {
+	task := &[4]uint32{uint32(of.TID), uint32(of.PID)} // union bpf_iter_link_info
+	attr := struct {                                   // union bpf_attr for BPF_LINK_CREATE
 		program, _, attachType, _ uint32
 		task                      *[4]uint32
 		size                      uint64

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/inspect"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
@@ -47,7 +48,9 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 	if err != nil {
 		return err
 	}
-	survey := h.Survey(pid, nil)
+	inspector, _ := inspect.Load() // it is optional
+	defer inspector.Close()
+	survey := h.Survey(pid, inspector)
 	defer survey.Close()
 	return sys.OnThread(func() error {
 		p, err := Seize(ctx, pid, nil)

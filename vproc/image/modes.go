@@ -150,8 +150,20 @@ func (s *Snapshot) askAddressing(b *inject.Batch) answer {
 		if mask := string(proc.Field(s.status, "untag_mask")); mask != "" && mask != "0xffffffffffffffff" {
 			return errors.New("it uses linear address masking, which cannot be saved or migrated")
 		}
+		return s.checkPorts()
+	}
+}
+
+// checkPorts fails if the process can address the I/O ports of this machine.
+func (s *Snapshot) checkPorts() error {
+	if s.survey.inspector == nil {
 		return nil
 	}
+	uses, err := s.survey.inspector.UsesPorts(s.p.PID)
+	if uses {
+		return errors.New("it has access to I/O ports (ioperm or iopl), which cannot be saved or migrated")
+	}
+	return err
 }
 
 // askFutureLocks asks for the flags of mlockall(2) that apply to new mappings, such as the scratch memory.

@@ -15,6 +15,7 @@
 #include <sys/epoll.h>
 #include <sys/file.h>
 #include <sys/inotify.h>
+#include <sys/io.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
@@ -184,6 +185,12 @@ int main(int argc, char **argv) {
 		spawn(flag);
 	} else if (IS("time stamp counter")) {
 		NEED(prctl(PR_SET_TSC, PR_TSC_SIGSEGV) == 0);
+	} else if (IS("one port") || IS("former ports")) {
+		CHECK(ioperm(0x80, 1, 1) == 0);
+		if (IS("former ports")) CHECK(ioperm(0x80, 1, 0) == 0 && iopl(3) == 0 && iopl(0) == 0);
+	} else if (IS("all ports in a thread")) {
+		pthread_t thread;
+		CHECK(iopl(3) == 0 && pthread_create(&thread, 0, (void *(*)(void *))pause, 0) == 0 && iopl(0) == 0);
 	} else if (IS("descriptor table")) {
 		NEED(syscall(SYS_modify_ldt, 1, (unsigned[]){0, 4096, 100, 1}, 16) == 0);
 	} else if (IS("dispatch")) {
