@@ -50,6 +50,8 @@ func parseAreas(text string) (all []area) {
 				file: f[2] + " " + f[3], name: strings.TrimSpace(f[4])}
 			if strings.HasPrefix(a.name, "[v") {
 				a.Kernels = a.name
+			} else if kind, name, _ := strings.Cut(a.name, ":"); kind == "[anon" || kind == "[anon_shmem" {
+				a.Name = strings.TrimSuffix(name, "]")
 			}
 			all = append(all, a)
 		}

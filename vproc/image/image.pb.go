@@ -1404,6 +1404,7 @@ type Area struct {
 	Inherited     []uint64               `protobuf:"varint,20,rep,packed,name=inherited,proto3" json:"inherited,omitempty"`              // starts and ends of the pages that the Template has
 	InTemplate    uint64                 `protobuf:"varint,21,opt,name=in_template,json=inTemplate,proto3" json:"in_template,omitempty"` // the address there that corresponds to start
 	Aio           *AioRing               `protobuf:"bytes,22,opt,name=aio,proto3" json:"aio,omitempty"`                                  // from version 5 on: see aio.go
+	Name          string                 `protobuf:"bytes,30,opt,name=name,proto3" json:"name,omitempty"`                                // of PR_SET_VMA_ANON_NAME
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1555,6 +1556,13 @@ func (x *Area) GetAio() *AioRing {
 		return x.Aio
 	}
 	return nil
+}
+
+func (x *Area) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // AioRing is an AIO context without requests in flight.
@@ -1863,7 +1871,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xe5\x03\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xf9\x03\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1882,7 +1890,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tinherited\x18\x14 \x03(\x04R\tinherited\x12\x1f\n" +
 	"\vin_template\x18\x15 \x01(\x04R\n" +
 	"inTemplate\x12$\n" +
-	"\x03aio\x18\x16 \x01(\v2\x12.ssi.image.AioRingR\x03aioB\f\n" +
+	"\x03aio\x18\x16 \x01(\v2\x12.ssi.image.AioRingR\x03aio\x12\x12\n" +
+	"\x04name\x18\x1e \x01(\tR\x04nameB\f\n" +
 	"\n" +
 	"_locked_asJ\x04\b\n" +
 	"\x10\v\"Q\n" +
