@@ -213,9 +213,9 @@ func (q *request) unlockClosed(o *openFile) unix.Errno {
 	return 0
 }
 
-// without removes the first occurrence of owner from all.
-func without(all []lockOwner, owner lockOwner) []lockOwner {
-	if i := slices.Index(all, owner); i >= 0 {
+// without removes the first occurrence of one from all.
+func without[T comparable](all []T, one T) []T {
+	if i := slices.Index(all, one); i >= 0 {
 		return slices.Delete(all, i, i+1)
 	}
 	return all

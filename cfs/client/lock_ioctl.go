@@ -19,6 +19,11 @@ func (q *request) ioctl(n *inode) unix.Errno {
 	if o != nil && slices.Contains([]uint32{sys.CFSStartSync, sys.CFSFinishSync, sys.CFSSetWriteError}, in.Command) {
 		return q.handoverIoctl(o, in.Command)
 	}
+	if o != nil && in.Command == sys.CFSSkipFlush && q.UID == 0 {
+		o.borrowers = append(without(o.borrowers, q.PID), q.PID)
+		q.Result(0, nil)
+		return 0
+	}
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
 		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias}, in.Command) {
 		return unix.ENOTTY

@@ -1,6 +1,11 @@
 package sys
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"math"
+
+	"golang.org/x/sys/unix"
+)
 
 // The kernel does not know the locks that a server of FUSE keeps, so a regular file of CFS tells them by ioctl(2).
 // The result is how many there are, or E2BIG; the argument gets a CFSLock for each.
@@ -49,6 +54,10 @@ const (
 // Unlike an ioctl it needs no open file, whose opening would itself be an event.
 const CFSFlushEvents = "trusted.ssi.flush_events"
 
+// CFSSkipFlush makes the calling thread's next close(2) of this open file description do nothing: it neither waits for
+// writes nor takes their error. It is for root, who has borrowed the description from another process.
+const CFSSkipFlush = 'C'<<8 | 0xe1 // _IO
+
 // CFSSupervise ties the processes that the caller starts to the locks of this open file description. They are stopped
 // while the node's lease has lapsed, and killed if the locks are lost.
 const CFSSupervise = 'C'<<8 | 0xe0 // _IO
@@ -71,6 +80,28 @@ type CFSReservation struct {
 type CFSLock struct {
 	Start, End   int64 // its first and last byte; math.MaxInt64: to the end
 	Write, Flock bool
+}
+
+// BelongsTo reports whether a lock of fcntl(2) belongs to an open file description, as with F_OFD_SETLK. FUSE is not
+// told that, but F_OFD_GETLK for F_UNLCK finds only such locks.
+func (l CFSLock) BelongsTo(fd int) (bool, error) {
+	own := unix.Flock_t{Type: unix.F_UNLCK, Start: l.Start, Len: 1}
+	err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &own)
+	return own.Type != unix.F_UNLCK && own.Start == l.Start && own.Len == l.Length(), err
+}
+
+// Length returns l_len of struct flock: 0 if the lock extends to the end.
+func (l CFSLock) Length() int64 {
+	if l.End == math.MaxInt64 {
+		return 0
+	}
+	return l.End + 1 - l.Start
+}
+
+// FitsMode reports whether a lock can have been taken through an open file with the given flags.
+func (l CFSLock) FitsMode(flags int) bool {
+	mode := flags & unix.O_ACCMODE
+	return l.Flock || l.Write && mode != unix.O_RDONLY || !l.Write && mode != unix.O_WRONLY
 }
 
 // CFSLocks makes the request CFSOwnLocks or CFSNodeLocks.

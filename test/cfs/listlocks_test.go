@@ -13,6 +13,38 @@ func TestListedLocks(t *testing.T) {
 	c := harness.StartCFS(t, 2)
 	c.Subtest("CFS", func(c *harness.Cluster) { listedLocks(c, "/srv", "cfs") })
 	c.Subtest("shm", func(c *harness.Cluster) { listedLocks(c, "/dev/shm", "iod") })
+	c.Subtest("fdinfo", descriptorLocks)
+}
+
+// descriptorLocks compares the fdinfo of locked files with that of a local file system, before and after a migration.
+func descriptorLocks(c *harness.Cluster) {
+	const want = "3: 1: FLOCK  ADVISORY  WRITE PID FILE 0 EOF\n3: 2: POSIX  ADVISORY  READ PID FILE 5 7\n" +
+		"4: 1: OFDLCK ADVISORY  WRITE -1 FILE 10 EOF\n"
+	const inherited = "3: 1: FLOCK  ADVISORY  WRITE PID FILE 0 EOF\n4: 1: OFDLCK ADVISORY  WRITE -1 FILE 10 EOF\n"
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	c.Script(1, "mkdir -m 777 /run/info /srv/info /dev/shm/info")
+	for dir, moves := range map[string]string{"/run/info": "", "/srv/info": "2 1", "/dev/shm/info": ""} {
+		c.Expect(nobody, harness.DialogPrelude+`run /usr/bin/python3 -Suc 'import fcntl, os, struct, sys
+a, b, unlocked = (os.open("`+dir+`/f", os.O_RDWR | os.O_CREAT) for _ in "123")
+fcntl.flock(a, fcntl.LOCK_EX); fcntl.lockf(a, fcntl.LOCK_SH, 3, 5)
+fcntl.fcntl(b, fcntl.F_OFD_SETLK, struct.pack("hhqqq", fcntl.F_WRLCK, 0, 10, 0, 0))
+me = str(os.getpid())
+def show(name):
+    st = os.fstat(a); file = "%02x:%02x:%d" % (os.major(st.st_dev), os.minor(st.st_dev), st.st_ino)
+    return "".join(f"{fd}: {line[6:]}" for fd in (a, b, unlocked) for line in open(f"/proc/{name}/fdinfo/{fd}")
+        if line.startswith("lock:\t")).replace(file, "FILE").replace(" " + me + " ", " PID ")
+for line in sys.stdin:
+    if line == "child\n" and os.fork(): os.wait(); continue
+    print(repr(show("self")), show("self") == show(os.getpid()))
+    if line == "child\n": os._exit(0)'
+show() { eval "printf $(ask $1 | sed 's/ True$//')"; }
+show child; show; for n in `+moves+`; do migrate $n $P >/dev/null; show; done
+for n in 1 2; do onnode $n grep -c ^lock: /proc/$P/fdinfo/3; done; end`,
+			"^"+inherited+strings.Repeat(want, 1+len(strings.Fields(moves)))+"2\n2\nstatus 0\n$")
+	}
+	// Another user gets the kernel's refusal.
+	c.Expect(nil, "exec 5>/srv/info/g; flock 5; grep -c ^lock: /proc/$$/fdinfo/5; "+strings.Join(nobody, " ")+
+		" cat /proc/$$/fdinfo/5 2>&1; true", "^1\ncat: .*: Permission denied\n$")
 }
 
 // listedLocks has node 2 hold locks in dir and node 1 wait for one, and restarts the daemon that manages them.

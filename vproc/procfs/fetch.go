@@ -258,6 +258,13 @@ func (f *Fetcher) do(req *FetchRequest, path string, rep *FetchReply) error {
 		if err == nil && len(rep.Data) > maxFile {
 			rep.Data, err = nil, unix.EFBIG
 		}
+		if fd, is := strings.CutPrefix(path, "fdinfo/"); is && err == nil {
+			n, _ := strconv.Atoi(fd)          // pathOf has checked it
+			err = sys.OnThread(func() error { // another thread has the rights of root
+				rep.Data, err = withLocks(f.dir, id.PID(req.GetPid()), n, rep.Data)
+				return err
+			})
+		}
 	}
 	return err
 }

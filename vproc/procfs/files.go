@@ -47,6 +47,9 @@ const fileTold = 1<<fileBits - 1
 // fileShifted is no file either: with a serial number, a stat as one time namespace sees it. See clocks.go.
 const fileShifted = fileTold - 1
 
+// fileLocked is no file either: with a serial number, a local fdinfo as it was told to one caller. See fdinfo.go.
+const fileLocked = fileShifted - 1
+
 // The directories of numbers and names.
 const (
 	fileFD = iota + filePushed

@@ -66,18 +66,31 @@ func (t *tree) openFlags(r *fuse.Request) uint64 {
 	return 0
 }
 
+// pathOfCall returns the path in the system call that caused r, or "". link is as for wantsLink.
+func (t *tree) pathOfCall(r *fuse.Request) (path string, link bool) {
+	at, link := wantsLink(t.syscallOf(r))
+	if at == 0 {
+		return "", false
+	}
+	text, _ := sys.ReadText(int(r.PID), at, unix.PathMax, unix.ENAMETOOLONG)
+	return string(text), link
+}
+
 // stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of
 // our own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
 func (t *tree) stops(r *fuse.Request, name string) bool {
-	at, link := wantsLink(t.syscallOf(r))
-	if at == 0 {
-		return false
-	}
-	path, _ := sys.ReadText(int(r.PID), at, unix.PathMax, unix.ENAMETOOLONG)
-	dir, last := filepath.Split(string(path))
+	stops, _ := t.stopsOrLocks(r, name)
+	return stops
+}
+
+// stopsOrLocks is stops. It also reports whether the caller is on its way to an fdinfo that may have locks.
+func (t *tree) stopsOrLocks(r *fuse.Request, name string) (stops, locks bool) {
+	path, link := t.pathOfCall(r)
+	dir, last := filepath.Split(path)
 	dir = filepath.Base(dir)
 	// with a slash behind it, it is followed
-	return link && last == name || ours(last) && (dir == name || dir == "self")
+	return link && last == name || ours(last) && (dir == name || dir == "self"),
+		!link && dir == files[fileFDInfo].name && t.namesLockable(r, name, path)
 }
 
 const (

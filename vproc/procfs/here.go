@@ -31,6 +31,8 @@ const (
 	hereTask           // the directory task in there
 	hereThread         // and that of a thread
 	hereArrived        // like hereSelf, for a caller that follows it before its PID is settled (place.go)
+	hereInfoDir        // the directory fdinfo, for who opens that of a file that may have locks (fdinfo.go)
+	hereInfo           // a link to the kernel's file in there; it has the descriptor in place of the thread
 )
 
 // A node ID of kindLocal with far set is a file in hereDir or hereThread (then with the thread): a link. The hash of
@@ -61,7 +63,7 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 	if r.Name == "thread-self" {
 		follow, tid = threadSelfLinkID, id.PID(r.PID)
 	}
-	stops := t.stops(r, r.Name)
+	stops, locks := t.stopsOrLocks(r, r.Name)
 	pid := t.threads.process(r.PID, t.processOf)
 	if pid == 0 { // a caller from outside: the link leads nowhere, as in proc(5) itself
 		t.foundHere(r, follow, 0)
@@ -70,6 +72,8 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 	n := follow
 	if stops { // of self/where the caller reads this, and comes back for the number
 		n = hereID(pid, tid, hereSelf)
+	} else if locks { // not by the number, which the kernel may have cached
+		n = hereID(pid, selfDir, hereInfoDir)
 	} else if t.uncertain(pid) { // the kernel has not cached this link, so readlink gets to settle the PID
 		n = hereID(pid, tid, hereArrived)
 	}
@@ -78,7 +82,7 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 
 // lookupHere answers the name of a local process.
 func (t *tree) lookupHere(r *fuse.Request, pid id.PID) {
-	if t.stops(r, r.Name) {
+	if stops, locks := t.stopsOrLocks(r, r.Name); stops || locks {
 		t.walkers.wantDirectory()
 		t.foundHere(r, hereID(pid, 0, hereDir), 0)
 		return
@@ -103,6 +107,12 @@ func (t *tree) here(i ident) (object, bool) {
 		return t.hereFile(i)
 	}
 	tid, what := i.task()
+	switch what {
+	case hereInfo:
+		return linkTo("../../.local/" + infoName(i.pid, int(tid))), true
+	case hereInfoDir:
+		return object{attr: fuse.Attr{Mode: dir, Nlink: 2}}, true
+	}
 	name := hereName(i.pid, tid)
 	var st unix.Stat_t
 	if err := unix.Fstatat(int(t.real.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
@@ -126,9 +136,18 @@ func (t *tree) here(i ident) (object, bool) {
 // childHere finds a name in the directory of a local process or thread.
 func (t *tree) childHere(r *fuse.Request, i ident) {
 	tid, what := i.task()
+	if what == hereInfoDir && tid == selfDir {
+		tid, what = 0, hereDir
+	}
 	switch {
 	case what == hereDir && r.Name == "task":
 		t.foundHere(r, hereID(i.pid, 0, hereTask), 0)
+		return
+	case what == hereDir && r.Name == files[fileFDInfo].name && t.opensInfo(r):
+		t.foundHere(r, hereID(i.pid, 0, hereInfoDir), 0)
+		return
+	case what == hereInfoDir:
+		t.lookupInfo(r, i.pid)
 		return
 	case what == hereTask:
 		if tid, ok := pidOf(r.Name); ok {

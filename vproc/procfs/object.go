@@ -78,6 +78,8 @@ func (t *tree) object(n uint64) (object, bool) {
 			return t.toldLink(n)
 		} else if i.kind == kindRemote && i.file() == fileShifted {
 			return t.shiftedStat(n)
+		} else if i.kind == kindRemote && i.file() == fileLocked {
+			return t.lockedInfo(n)
 		}
 		q := t.table.on(i.node, i.pid)
 		if q == nil {
