@@ -25,6 +25,7 @@ type Inet struct {
 	OnlyV6    bool           // IPV6_V6ONLY
 	Interface uint32         // the index of the interface that the socket is bound to, or 0
 	Shutdown  uint8          // 1: it receives no more, 2: it sends no more, 3: both
+	Queued    uint32         // of a connection: the bytes that are not read or not acknowledged
 	UID       uint32
 	Inode     uint32 // 0 if the socket is closed
 	Cgroup    uint64 // the ID of the cgroup in which the socket was created
@@ -99,7 +100,7 @@ func parseInet(b []byte, found func(Inet)) {
 		return netip.AddrPortFrom(ip, binary.BigEndian.Uint16(port))
 	}
 	s := Inet{State: b[1], Local: endpoint(b[8:], b[4:]), Remote: endpoint(b[24:], b[6:]), Interface: u32(b, 40),
-		UID: u32(b, 64), Inode: u32(b, 68)}
+		Queued: u32(b, 56) + u32(b, 60), UID: u32(b, 64), Inode: u32(b, 68)}
 	for kind, value := range attributes(b[inetReplySize:]) {
 		switch {
 		case kind == attrInetShutdown && len(value) == 1:

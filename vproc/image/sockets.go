@@ -25,6 +25,10 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	if family != unix.AF_UNIX {
 		if err := sharedWith(s.sharer(f)); err != nil {
 			return err
+		} else if s.inBacklog(f.link) {
+			f.Kind = kindSteered
+			f.Data, err = s.keeper.TakeMember(f.own, s.set.web, false)
+			return err
 		}
 		return s.leave(f, true, errors.New("a network socket cannot be saved"))
 	}

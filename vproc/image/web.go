@@ -32,7 +32,12 @@ func (s *Snapshot) findWeb() error {
 		if err != nil {
 			return err
 		}
-		web.Add(o.pid, own, inode)
+		web.Add(o.pid, own, inode, func() (int, error) {
+			if err := sharedWith(s.sharer(&openFile{link: o.link, inode: inode})); err != nil {
+				return -1, err
+			}
+			return o.of.File(o.fd)
+		})
 		seen[inode], _ = true, unix.Close(own)
 	}
 	s.set.web = web
@@ -41,6 +46,11 @@ func (s *Snapshot) findWeb() error {
 
 // inWeb reports whether a file is a member of the job's web.
 func (s *Snapshot) inWeb(link string) bool { return s.set != nil && s.set.web.Has(socketInode(link)) }
+
+// inBacklog reports whether a file is a TCP listener of the job with pending connections, or one of their clients.
+func (s *Snapshot) inBacklog(link string) bool {
+	return s.set != nil && s.set.web.Backlog(socketInode(link)) != nil
+}
 
 // borrowWeb adds the members of the web that only later processes have.
 func (s *Snapshot) borrowWeb() error {

@@ -75,7 +75,7 @@ func (s *State) class() class {
 	switch {
 	case s.UDP():
 		return classUDP
-	case s.Connection != nil || s.Connecting || s.Ended:
+	case s.Connection != nil || s.Connecting || s.Ended || s.Unaccepted:
 		return classConnection
 	}
 	return classIdle
@@ -142,7 +142,9 @@ func (s *State) Make(fd int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return err
 	}
-	if s.Bound {
+	if s.Unaccepted { // see Requeue
+		return nil
+	} else if s.Bound {
 		if err := unix.Bind(fd, SockaddrOf(local)); err != nil {
 			return fmt.Errorf("bind to %v: %w", local, err)
 		}
@@ -171,6 +173,9 @@ func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	}
 	if !s.UDP() || !s.Detached {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // its connections may be there already
+	}
+	if s.Sibling { // the program may have cleared it after listen(2)
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
 	}
 	var err error
 	if !s.UDP() && (s.Detached || s.Sibling) { // nobody holds back its packets
@@ -228,7 +233,7 @@ func (s *State) Remainder() *State {
 	rest := &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Remote: s.Remote, Options: s.Options,
 		Listens: s.Listens, Backlog: s.Backlog, ReadShut: s.ReadShut, Ended: s.Ended, Multipath: s.Multipath,
 		Connecting: s.Connecting, Detached: s.Detached, PeerClosed: s.PeerClosed, Sibling: s.Sibling,
-		WriteShut: s.WriteShut, Bound: s.Bound}
+		WriteShut: s.WriteShut, Bound: s.Bound, Unaccepted: s.Unaccepted}
 	if c := s.Connection; c != nil {
 		rest.Connection = &Connection{Written: c.Written[c.Sent:], WrittenAt: c.WrittenAt + c.Sent,
 			WriteShut: c.WriteShut}

@@ -42,6 +42,8 @@ type State struct {
 	PeerClosed    bool                   `protobuf:"varint,15,opt,name=peer_closed,json=peerClosed,proto3" json:"peer_closed,omitempty"` // of a detached connection: the other end no longer exists
 	Sibling       bool                   `protobuf:"varint,16,opt,name=sibling,proto3" json:"sibling,omitempty"`                         // a socket that was described earlier has the same address: SO_REUSEPORT
 	Bound         bool                   `protobuf:"varint,17,opt,name=bound,proto3" json:"bound,omitempty"`                             // a TCP socket that has an address, but neither listens nor connects
+	Pending       []*Pending             `protobuf:"bytes,18,rep,name=pending,proto3" json:"pending,omitempty"`                          // of a detached listener: its queue, in order
+	Unaccepted    bool                   `protobuf:"varint,19,opt,name=unaccepted,proto3" json:"unaccepted,omitempty"`                   // it is the client of a Pending connection
 	WriteShut     bool                   `protobuf:"varint,70,opt,name=write_shut,json=writeShut,proto3" json:"write_shut,omitempty"`    // of UDP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -196,9 +198,108 @@ func (x *State) GetBound() bool {
 	return false
 }
 
+func (x *State) GetPending() []*Pending {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+func (x *State) GetUnaccepted() bool {
+	if x != nil {
+		return x.Unaccepted
+	}
+	return false
+}
+
 func (x *State) GetWriteShut() bool {
 	if x != nil {
 		return x.WriteShut
+	}
+	return false
+}
+
+// Pending is a loopback connection that a listener has not accepted.
+type Pending struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        []byte                 `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"` // netip.AddrPort, without IPv4-mapped addresses
+	Server        []byte                 `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`      // all that the client has written
+	Urgent        uint32                 `protobuf:"varint,4,opt,name=urgent,proto3" json:"urgent,omitempty"` // how many bytes of that end with the urgent one
+	WriteShut     bool                   `protobuf:"varint,5,opt,name=write_shut,json=writeShut,proto3" json:"write_shut,omitempty"`
+	Closed        bool                   `protobuf:"varint,6,opt,name=closed,proto3" json:"closed,omitempty"` // no process has the client's socket
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pending) Reset() {
+	*x = Pending{}
+	mi := &file_vproc_socket_socket_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pending) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pending) ProtoMessage() {}
+
+func (x *Pending) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_socket_socket_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pending.ProtoReflect.Descriptor instead.
+func (*Pending) Descriptor() ([]byte, []int) {
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Pending) GetClient() []byte {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *Pending) GetServer() []byte {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+func (x *Pending) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *Pending) GetUrgent() uint32 {
+	if x != nil {
+		return x.Urgent
+	}
+	return 0
+}
+
+func (x *Pending) GetWriteShut() bool {
+	if x != nil {
+		return x.WriteShut
+	}
+	return false
+}
+
+func (x *Pending) GetClosed() bool {
+	if x != nil {
+		return x.Closed
 	}
 	return false
 }
@@ -215,7 +316,7 @@ type Option struct {
 
 func (x *Option) Reset() {
 	*x = Option{}
-	mi := &file_vproc_socket_socket_proto_msgTypes[1]
+	mi := &file_vproc_socket_socket_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -227,7 +328,7 @@ func (x *Option) String() string {
 func (*Option) ProtoMessage() {}
 
 func (x *Option) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_socket_socket_proto_msgTypes[1]
+	mi := &file_vproc_socket_socket_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -240,7 +341,7 @@ func (x *Option) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Option.ProtoReflect.Descriptor instead.
 func (*Option) Descriptor() ([]byte, []int) {
-	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{1}
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Option) GetLevel() int32 {
@@ -282,7 +383,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_vproc_socket_socket_proto_msgTypes[2]
+	mi := &file_vproc_socket_socket_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -294,7 +395,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_socket_socket_proto_msgTypes[2]
+	mi := &file_vproc_socket_socket_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -307,7 +408,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{2}
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Connection) GetReceived() []byte {
@@ -405,7 +506,7 @@ type Unix struct {
 
 func (x *Unix) Reset() {
 	*x = Unix{}
-	mi := &file_vproc_socket_socket_proto_msgTypes[3]
+	mi := &file_vproc_socket_socket_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -417,7 +518,7 @@ func (x *Unix) String() string {
 func (*Unix) ProtoMessage() {}
 
 func (x *Unix) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_socket_socket_proto_msgTypes[3]
+	mi := &file_vproc_socket_socket_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -430,7 +531,7 @@ func (x *Unix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unix.ProtoReflect.Descriptor instead.
 func (*Unix) Descriptor() ([]byte, []int) {
-	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{3}
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Unix) GetInode() uint64 {
@@ -556,7 +657,7 @@ type Datagram struct {
 
 func (x *Datagram) Reset() {
 	*x = Datagram{}
-	mi := &file_vproc_socket_socket_proto_msgTypes[4]
+	mi := &file_vproc_socket_socket_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +669,7 @@ func (x *Datagram) String() string {
 func (*Datagram) ProtoMessage() {}
 
 func (x *Datagram) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_socket_socket_proto_msgTypes[4]
+	mi := &file_vproc_socket_socket_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +682,7 @@ func (x *Datagram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Datagram.ProtoReflect.Descriptor instead.
 func (*Datagram) Descriptor() ([]byte, []int) {
-	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{4}
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Datagram) GetData() []byte {
@@ -610,7 +711,7 @@ var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\n" +
 	"\x19vproc/socket/socket.proto\x12\n" +
-	"ssi.socket\"\x98\x04\n" +
+	"ssi.socket\"\xe7\x04\n" +
 	"\x05State\x12\x16\n" +
 	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\x05R\bprotocol\x12\x14\n" +
@@ -634,9 +735,21 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\vpeer_closed\x18\x0f \x01(\bR\n" +
 	"peerClosed\x12\x18\n" +
 	"\asibling\x18\x10 \x01(\bR\asibling\x12\x14\n" +
-	"\x05bound\x18\x11 \x01(\bR\x05bound\x12\x1d\n" +
+	"\x05bound\x18\x11 \x01(\bR\x05bound\x12-\n" +
+	"\apending\x18\x12 \x03(\v2\x13.ssi.socket.PendingR\apending\x12\x1e\n" +
 	"\n" +
-	"write_shut\x18F \x01(\bR\twriteShut\"H\n" +
+	"unaccepted\x18\x13 \x01(\bR\n" +
+	"unaccepted\x12\x1d\n" +
+	"\n" +
+	"write_shut\x18F \x01(\bR\twriteShut\"\x9c\x01\n" +
+	"\aPending\x12\x16\n" +
+	"\x06client\x18\x01 \x01(\fR\x06client\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\fR\x06server\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x16\n" +
+	"\x06urgent\x18\x04 \x01(\rR\x06urgent\x12\x1d\n" +
+	"\n" +
+	"write_shut\x18\x05 \x01(\bR\twriteShut\x12\x16\n" +
+	"\x06closed\x18\x06 \x01(\bR\x06closed\"H\n" +
 	"\x06Option\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\x05R\x05level\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\x05R\x04name\x12\x14\n" +
@@ -696,24 +809,26 @@ func file_vproc_socket_socket_proto_rawDescGZIP() []byte {
 	return file_vproc_socket_socket_proto_rawDescData
 }
 
-var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_vproc_socket_socket_proto_goTypes = []any{
 	(*State)(nil),      // 0: ssi.socket.State
-	(*Option)(nil),     // 1: ssi.socket.Option
-	(*Connection)(nil), // 2: ssi.socket.Connection
-	(*Unix)(nil),       // 3: ssi.socket.Unix
-	(*Datagram)(nil),   // 4: ssi.socket.Datagram
+	(*Pending)(nil),    // 1: ssi.socket.Pending
+	(*Option)(nil),     // 2: ssi.socket.Option
+	(*Connection)(nil), // 3: ssi.socket.Connection
+	(*Unix)(nil),       // 4: ssi.socket.Unix
+	(*Datagram)(nil),   // 5: ssi.socket.Datagram
 }
 var file_vproc_socket_socket_proto_depIdxs = []int32{
-	1, // 0: ssi.socket.State.options:type_name -> ssi.socket.Option
-	2, // 1: ssi.socket.State.connection:type_name -> ssi.socket.Connection
-	4, // 2: ssi.socket.Unix.queue:type_name -> ssi.socket.Datagram
-	1, // 3: ssi.socket.Unix.options:type_name -> ssi.socket.Option
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	2, // 0: ssi.socket.State.options:type_name -> ssi.socket.Option
+	3, // 1: ssi.socket.State.connection:type_name -> ssi.socket.Connection
+	1, // 2: ssi.socket.State.pending:type_name -> ssi.socket.Pending
+	5, // 3: ssi.socket.Unix.queue:type_name -> ssi.socket.Datagram
+	2, // 4: ssi.socket.Unix.options:type_name -> ssi.socket.Option
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_vproc_socket_socket_proto_init() }
@@ -721,14 +836,14 @@ func file_vproc_socket_socket_proto_init() {
 	if File_vproc_socket_socket_proto != nil {
 		return
 	}
-	file_vproc_socket_socket_proto_msgTypes[2].OneofWrappers = []any{}
+	file_vproc_socket_socket_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_socket_socket_proto_rawDesc), len(file_vproc_socket_socket_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -178,8 +178,8 @@ func Waiting(fd int) int {
 func (s *State) Describe(fd int) error {
 	c, r := s.Connection, &repair{fd: fd}
 	switch {
-	case s.Listens && Waiting(fd) > 0:
-		return fmt.Errorf("connections are waiting to be accepted; %w", ErrBusy)
+	case s.Listens && Waiting(fd) > len(s.Pending):
+		return errWaiting("")
 	case c == nil:
 		return nil
 	}

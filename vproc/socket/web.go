@@ -22,10 +22,13 @@ import (
 //   - other sockets that are only bound;
 //   - connections that are not accepted yet, and their listeners.
 //
-// They are described one by one, and restored together by Wire. The zero value is empty, and so is nil.
+// They are described one by one, and restored together by Wire. A Web also finds the job's TCP connections that are
+// not accepted yet; see Backlog. The zero value is empty, and so is nil.
 type Web struct {
 	all     map[uint32]*strand // the job's Unix sockets by inode, whether members or not
 	outside []sockdiag.Unix    // the other datagram sockets of the node
+
+	backlogs // of TCP
 }
 
 // strand is a Unix socket of a job.
@@ -40,9 +43,11 @@ type strand struct {
 	pending        int // of a listener: how many of its first connections are members
 }
 
-// Add looks at a socket of a process. It ignores other families and other network namespaces.
-func (w *Web) Add(pid, fd int, inode uint64) {
+// Add looks at a socket of a process. It ignores other network namespaces. open returns another descriptor for the
+// socket, and fails if a process outside the job has it too.
+func (w *Web) Add(pid, fd int, inode uint64, open func() (int, error)) {
 	if family, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); family != unix.AF_UNIX {
+		w.addInet(fd, inode, open)
 		return
 	}
 	found, err := sockdiag.FindUnix(unix.Socket, uint32(inode))
@@ -61,6 +66,9 @@ func (w *Web) Add(pid, fd int, inode uint64) {
 // Complete follows the last Add, and chooses the members. stays reports whether a peer's name is one that the caller
 // handles, if the job does not have that peer.
 func (w *Web) Complete(stays func(name string) bool) error {
+	if err := w.findBacklogs(); err != nil {
+		return err
+	}
 	datagrams := false
 	for _, s := range w.all {
 		switch {

@@ -95,7 +95,12 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := l.describe(ip); err != nil {
+	return d.describe(l, ip, f)
+}
+
+// describe completes the description of a socket that is held.
+func (d *Departure) describe(l *leaving, fd int, f *File) ([]byte, error) {
+	if err := l.describe(fd); err != nil {
 		return nil, err
 	}
 	if l.taken, f.Owner = true, uint32(l.origin(d.s).owner); l.Detached {

@@ -25,6 +25,7 @@ type job struct {
 	departures   []*Departure
 	arrivals     []*Arrival
 	descriptions [][]byte
+	web          *socket.Web // may be nil
 }
 
 func (n *twoNodes) quiet(fds ...int) *job {
@@ -40,7 +41,7 @@ func (n *twoNodes) quiet(fds ...int) *job {
 
 func (j *job) dump() error {
 	for i, d := range j.departures {
-		description, err := d.Take(j.old[i], true, false)
+		description, err := j.take(d, j.old[i])
 		if err != nil {
 			return err
 		}

@@ -25,6 +25,7 @@
 //	departure.go, arrival.go        the source and target of a migration
 //	leaving.go, group.go            a socket that leaves; sockets that must migrate together
 //	quiet.go                        waiting for a process to accept its pending connections
+//	pending.go                      a job's TCP connections that are still not accepted
 //	detach.go                       sockets that need no owner afterwards
 //	mirror.go                       guests' listeners on the host's loopback
 //	virtual.go                      connections and listeners of the virtual addresses, when their node is drained

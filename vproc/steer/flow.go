@@ -39,7 +39,7 @@ func (e endpoint) addrPort() netip.AddrPort { return netip.AddrPortFrom(e.addr()
 func flowOf(s *socket.State) flow {
 	local, remote := s.Names()
 	f := flow{Protocol: uint8(s.Protocol), Local: endpointOf(local)}
-	if s.Connection != nil || s.Connecting {
+	if s.Connection != nil || s.Connecting || s.Unaccepted {
 		f.Remote = endpointOf(remote)
 	}
 	return f

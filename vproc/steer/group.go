@@ -1,6 +1,7 @@
 package steer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -34,7 +35,7 @@ func CheckGroup(departures ...*Departure) error {
 			var err error
 			if l.taken && l.Detached && l.flow.peerOnOwner() {
 				err = l.checkPeer(group)
-			} else if l.taken && l.mayHaveSiblings() {
+			} else if l.taken && l.mayHaveSiblings() && (l.SharesPort() || l.Sibling || len(l.members) > 1) {
 				err = l.checkRivals(inodes)
 			}
 			if err != nil {
@@ -46,9 +47,10 @@ func CheckGroup(departures ...*Departure) error {
 }
 
 // mayHaveSiblings reports whether other sockets with the same address can migrate with this one. A UDP placeholder
-// cannot stand for others, because each has its own queue.
+// cannot stand for others, because each has its own queue. A listener keeps sharing its address if the program clears
+// SO_REUSEPORT.
 func (l *leaving) mayHaveSiblings() bool {
-	return l.SharesPort() && (l.Listens || l.UDP() && l.Detached)
+	return l.Listens || l.SharesPort() && l.UDP() && l.Detached
 }
 
 // checkRivals fails if a socket that stays takes some of the connections or datagrams for this one's address.
@@ -60,7 +62,35 @@ func (l *leaving) checkRivals(leaving map[uint64]bool) error {
 	if l.Sibling || slices.ContainsFunc(all, func(e entry) bool { return e.flow == l.flow && !leaving[e.inode] }) {
 		return fmt.Errorf("%s is shared with a socket that is not migrating (SO_REUSEPORT)", l.flow)
 	}
-	return err
+	return cmp.Or(err, l.checkChooser(all))
+}
+
+// checkChooser fails if a listener that has cleared SO_REUSEPORT takes all connections of its group, here or on the
+// target. That applies to the first in the kernel's table (inet_lhash2_lookup), where a new listener is first for IPv4
+// and last for IPv6 (__inet_hash).
+func (l *leaving) checkChooser(table []entry) error {
+	here := slices.IndexFunc(table, func(e entry) bool { return e.flow == l.flow })
+	if here < 0 || len(l.members) < 2 {
+		return nil
+	}
+	there := l.members[len(l.members)-1]
+	if l.Family == unix.AF_INET6 {
+		there = l.inode
+	}
+	if first := table[here].inode; first != there && (l.exclusive[first] || l.exclusive[there]) {
+		return fmt.Errorf("%s has several listeners, and one of them has cleared SO_REUSEPORT", l.flow)
+	}
+	return nil
+}
+
+// addMember records a socket with the address of l, or l itself.
+func (l *leaving) addMember(member *leaving) {
+	if l.members = append(l.members, member.inode); !member.SharesPort() {
+		if l.exclusive == nil {
+			l.exclusive = map[uint64]bool{}
+		}
+		l.exclusive[member.inode] = true
+	}
 }
 
 // joinSiblings makes a socket the sibling of one that is leaving, if there is any. The lock is held.
@@ -75,7 +105,8 @@ func (s *Steering) joinSiblings(l *leaving) (joined bool, err error) {
 	case slices.Contains(first.members, l.inode) || first.Detached != l.Detached:
 		return false, errors.New("the socket is being migrated")
 	}
-	l.Sibling, l.first, first.members = true, first, append(first.members, l.inode)
+	l.Sibling, l.first = true, first
+	first.addMember(l)
 	return true, nil
 }
 
@@ -110,12 +141,16 @@ func (a *Arrival) restoreSibling(in *arriving, owner id.Node) (err error) {
 	if err := unix.Fchown(in.fd, int(st.Uid), -1); err != nil { // only sockets of one user can share a port
 		return err
 	}
+	if !first.SharesPort() {
+		_ = unix.SetsockoptInt(first.fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) // Make reports the conflict
+		defer func() { _ = unix.SetsockoptInt(first.fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0) }()
+	}
 	return in.Make(in.fd)
 }
 
 // link records a restored socket that others of its group may depend on.
 func (s *Steering) link(in *arriving, owner id.Node) {
-	if !in.Detached && (!in.Listens || !in.SharesPort()) {
+	if !in.Detached && !in.Listens {
 		return
 	}
 	s.mu.Lock()

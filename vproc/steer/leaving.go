@@ -28,6 +28,8 @@ type leaving struct {
 	shadowInode uint64
 	first       *leaving // of a sibling
 	members     []uint64 // the inodes of this socket and its siblings
+
+	exclusive map[uint64]bool // those of members that lack SO_REUSEPORT
 }
 
 // waiting returns the number of connections that a listener has not accepted.
@@ -159,7 +161,8 @@ func (s *Steering) divert(l *leaving, uid uint32) error {
 		g.marks[l.flow] = &mark{}
 	}
 	if err == nil && l.mayHaveSiblings() {
-		s.firsts[l.origin(s)], l.members = l, []uint64{l.inode}
+		s.firsts[l.origin(s)] = l
+		l.addMember(l)
 	}
 	return err
 }

@@ -18,9 +18,12 @@ import (
 // job like listeners do, so they get their names only after the commit. Arrival.End then connects and fills them,
 // before the job runs. For what the source does with the old ones, see vacate.go.
 
-// TakeMember is Take for a member of a job's web. onCFS is as for TakeNamed.
+// TakeMember is Take for a member of a job's web, or a socket of its backlogs. onCFS is as for TakeNamed.
 func (d *Departure) TakeMember(fd int, web *socket.Web, onCFS bool) ([]byte, error) {
 	inode, _ := sys.Inode(fd) // it is a socket
+	if b := web.Backlog(inode); b != nil {
+		return d.takePending(fd, b)
+	}
 	if err := cmp.Or(untold(fd), d.s.checkSettled(fd, inode)); err != nil {
 		return nil, err
 	}
