@@ -1,8 +1,8 @@
-// Package sockdiag queries the kernel's Unix, TCP and UDP sockets with sock_diag(7).
+// Package sockdiag queries the kernel's Unix, TCP, UDP, netlink and packet sockets with sock_diag(7).
 //
 // A query covers one network namespace, and fails with ENOENT if the kernel lacks the module for the protocol
-// (unix_diag, inet_diag, tcp_diag or udp_diag). States are bit masks: bit N selects the TCP state N, which the kernel
-// also uses for the other protocols.
+// (unix_diag, inet_diag, tcp_diag, udp_diag, netlink_diag or af_packet_diag). States are bit masks: bit N selects the
+// TCP state N, which the kernel also uses for the other protocols.
 //
 // The kernel produces its replies during the caller's system calls, so no query waits for an event. The package has
 // no goroutines or locks.
@@ -25,6 +25,9 @@ const (
 	allStates = ^uint32(0)
 	noCookie  = ^uint64(0) // INET_DIAG_NOCOOKIE
 )
+
+// Protocol is the netlink protocol of the queries.
+const Protocol = unix.NETLINK_SOCK_DIAG
 
 // Opener creates a socket like socket(2). It determines the network namespace of a query.
 type Opener func(family, kind, protocol int) (int, error)

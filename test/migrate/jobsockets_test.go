@@ -36,6 +36,19 @@ s = socket.socket(socket.AF_UNIX); s.bind("/run/app/user/plain"); s.listen(); pr
 	c.Expect(nil, "ssi drain 2 >/dev/null; migrate -j 3 $(cat /srv/pid) >/dev/null; onnode 3 "+ask, "^asked\n$")
 }
 
+// TestJobTakesOtherSockets: a job keeps the sockets of testdata/jobother.py, also after a dry run. A process that has
+// given up CAP_NET_RAW gets no raw socket on another node.
+func TestJobTakesOtherSockets(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.Install("jobother.py")
+	c.Expect(nil, `cd /srv; mkfifo -m 666 dialog; setsid -f /usr/bin/python3 -S jobother.py </dev/null >/dev/null 2>&1
+set -e; cat dialog >pid; pid=$(cat pid); check() { kill -USR1 $pid; cat dialog; }
+for how in "--dry-run -j 2" "-j 2" "-j 1"; do migrate $how $pid >/dev/null; where_pid $pid; check; done
+kill -USR2 $pid; cat dialog`, "^1\nok\n2\nok\n1\nok\nok\n$")
+	c.ExpectStatus(nil, "migrate -j 2 $(cat /srv/pid)", 1, "^$", "may not open such a socket on the target")
+}
+
 // TestClientStaysWithServer: a job that connects to 127.0.0.1 now and then must not reach another node's server. Root
 // can then migrate the jobs from another node.
 func TestClientStaysWithServer(t *testing.T) {

@@ -33,6 +33,7 @@
 //	directory.go    the working directory, and removed directories
 //	kernelfiles.go  files of /proc and /sys, and descriptors of namespaces
 //	special.go      symbolic links, device nodes and unlinked FIFOs
+//	lowlevel.go     a job's raw, ping, netlink and packet sockets
 //	writes.go       unsynced and failed writes to CFS files
 //	shared.go       memory shared between nodes
 //

@@ -1405,6 +1405,7 @@ type Area struct {
 	InTemplate    uint64                 `protobuf:"varint,21,opt,name=in_template,json=inTemplate,proto3" json:"in_template,omitempty"` // the address there that corresponds to start
 	Aio           *AioRing               `protobuf:"bytes,22,opt,name=aio,proto3" json:"aio,omitempty"`                                  // from version 5 on: see aio.go
 	Name          string                 `protobuf:"bytes,30,opt,name=name,proto3" json:"name,omitempty"`                                // of PR_SET_VMA_ANON_NAME
+	RingsOf       *int32                 `protobuf:"varint,85,opt,name=rings_of,json=ringsOf,proto3,oneof" json:"rings_of,omitempty"`    // the descriptor of the packet socket that it maps: see lowlevel.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1563,6 +1564,13 @@ func (x *Area) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *Area) GetRingsOf() int32 {
+	if x != nil && x.RingsOf != nil {
+		return *x.RingsOf
+	}
+	return 0
 }
 
 // AioRing is an AIO context without requests in flight.
@@ -1871,7 +1879,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xf9\x03\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xa6\x04\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1891,9 +1899,11 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\vin_template\x18\x15 \x01(\x04R\n" +
 	"inTemplate\x12$\n" +
 	"\x03aio\x18\x16 \x01(\v2\x12.ssi.image.AioRingR\x03aio\x12\x12\n" +
-	"\x04name\x18\x1e \x01(\tR\x04nameB\f\n" +
+	"\x04name\x18\x1e \x01(\tR\x04name\x12\x1e\n" +
+	"\brings_of\x18U \x01(\x05H\x01R\aringsOf\x88\x01\x01B\f\n" +
 	"\n" +
-	"_locked_asJ\x04\b\n" +
+	"_locked_asB\v\n" +
+	"\t_rings_ofJ\x04\b\n" +
 	"\x10\v\"Q\n" +
 	"\aAioRing\x12\x1a\n" +
 	"\bcapacity\x18\x01 \x01(\rR\bcapacity\x12\x12\n" +

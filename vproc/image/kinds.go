@@ -53,6 +53,7 @@ var kinds = [...]kind{
 	{kindFifo, 3, nil, nil, reopenFifo, nil},
 	{kindMaster, 1, nil, nil, reopenMaster, nil},
 	{kindSlave, 1, nil, nil, reopenSlave, nil},
+	{kindLowLevel, 0, nil, nil, steeredOf, nil},
 	{kindLog, 0, nil, nil, steeredOf, nil},
 	{kindHungUp, 0, nil, nil, reopenHungUp, nil},
 	{kindEnded, 1, nil, nil, reopenEnded, nil},

@@ -121,7 +121,7 @@ func (h *heir) findParts() {
 // inheritable reports whether an area can come from a template.
 func (s *Snapshot) inheritable(a *Area) bool {
 	return a.Kernels == "" && a.has("wr") && !slices.ContainsFunc([]string{"ms", "dc", "dp", "gu", "lo"}, a.has) &&
-		(a.Inode == 0 || s.inheritsFile(a))
+		(a.anonymous() || a.Inode != 0 && s.inheritsFile(a))
 }
 
 // overlapping returns the groups of parts that are of one kind and overlap, each in the order of their addresses.

@@ -25,6 +25,8 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	if family != unix.AF_UNIX {
 		if err := sharedWith(s.sharer(f)); err != nil {
 			return err
+		} else if s.keeper != nil && socket.IsLowLevel(f.own) {
+			return s.describeLowLevel(f)
 		} else if s.inBacklog(f.link) {
 			f.Kind = kindSteered
 			f.Data, err = s.keeper.TakeMember(f.own, s.set.web, false)

@@ -2,7 +2,8 @@
 // (tcp(7)), their connection state. Package steer routes packets to the restored socket. For unix(7) sockets, this
 // package handles the options, and the connections and queues of a job's Web. Every option that the kernel can report
 // is carried or refused; see optionTable.
-// An MPTCP listener is restored as a TCP listener.
+// An MPTCP listener is restored as a TCP listener. A job can also have pending TCP connections (Backlog), and raw,
+// ping, netlink and packet sockets (LowLevel).
 //
 // Describe makes no change visible to the program or its peer. However, it requires a connection that drops incoming
 // packets (Deafen), and leaves the connection with a zero send window. State.Make creates a socket that sends nothing

@@ -7,8 +7,8 @@ import (
 )
 
 // The table covers the options that getsockopt(2) can read at the levels SOL_SOCKET, IP, IPV6, TCP and UDP;
-// TestEveryOption in package steer compares it with the running kernel. It omits statistics, second names of one
-// setting, and options of raw sockets. See checkHidden for state that cannot be read.
+// TestEveryOption in package steer compares it with the running kernel. It omits statistics, and second names of one
+// setting. It also has the options of LowLevel sockets. See checkHidden for state that cannot be read.
 
 // Options that package unix lacks: asm-generic/socket.h and linux/tcp.h.
 const soRcvPriority, tcpRTOMaxMS, tcpRTOMinUS, tcpDelackMaxUS = 82, 44, 45, 46
@@ -25,10 +25,13 @@ const (
 	classUDP
 	classIdle // TCP without a connection
 	classConnection
+	classRaw // together with classUDP, which alone also stands for a ping socket
+	classNetlink
+	classPacket
 
 	classTCP = classIdle | classConnection
 	classIP  = classUDP | classTCP
-	classAll = classUnix | classIP
+	classAll = classUnix | classIP | classNetlink | classPacket
 )
 
 // optionGroup is some options of one level.
@@ -69,7 +72,9 @@ var optionTable = [...]optionGroup{
 	{level: unix.SOL_SOCKET, class: classAll &^ classConnection, usual: -1, names: []int{unix.SO_INCOMING_CPU}},
 	{level: unix.SOL_SOCKET, class: classTCP, usual: 1, names: []int{unix.SO_TXREHASH}},
 	{level: unix.SOL_SOCKET, class: classUnix, usual: 1, names: []int{unix.SO_PASSRIGHTS}},
-	{level: unix.SOL_SOCKET, class: classUnix, names: []int{unix.SO_PASSSEC, unix.SO_PASSPIDFD, unix.SO_LOCK_FILTER}},
+	{level: unix.SOL_SOCKET, class: classAll &^ classIP, names: []int{unix.SO_PASSSEC, unix.SO_PASSPIDFD,
+		unix.SO_LOCK_FILTER}},
+	{level: unix.SOL_SOCKET, class: classIP, usual: empty, names: []int{unix.SO_BINDTODEVICE}}, // see CheckDevice
 
 	{level: unix.SOL_IP, class: classIP, names: []int{unix.IP_RECVOPTS, unix.IP_RETOPTS, unix.IP_PASSSEC,
 		unix.IP_MINTTL, unix.IP_CHECKSUM, unix.IP_BIND_ADDRESS_NO_PORT, unix.IP_RECVFRAGSIZE, unix.IP_RECVERR_RFC4884,
@@ -97,7 +102,22 @@ var optionTable = [...]optionGroup{
 	{level: unix.SOL_UDP, class: classUDP, names: []int{unix.UDP_CORK, unix.UDP_NO_CHECK6_TX, unix.UDP_NO_CHECK6_RX,
 		unix.UDP_SEGMENT, unix.UDP_GRO}},
 
-	{level: unix.SOL_SOCKET, class: classIP, names: []int{unix.SO_BINDTOIFINDEX}, refusal: onInterface},
+	// Their usual values depend on the protocol. The option 1 of SOL_RAW is ICMP_FILTER.
+	{level: unix.SOL_IP, class: classRaw, always: true, names: []int{unix.IP_HDRINCL, unix.IP_NODEFRAG}},
+	{level: unix.SOL_IPV6, class: classRaw, always: true, names: []int{unix.IPV6_HDRINCL, unix.IPV6_CHECKSUM,
+		unix.IPV6_FREEBIND, unix.IPV6_TRANSPARENT}},
+	{level: unix.SOL_RAW, class: classRaw, names: []int{1}},
+	{level: unix.SOL_ICMPV6, class: classRaw, names: []int{unix.ICMPV6_FILTER}},
+	{level: unix.SOL_NETLINK, class: classNetlink, names: []int{unix.NETLINK_PKTINFO, unix.NETLINK_BROADCAST_ERROR,
+		unix.NETLINK_NO_ENOBUFS, unix.NETLINK_LISTEN_ALL_NSID, unix.NETLINK_CAP_ACK, unix.NETLINK_EXT_ACK,
+		unix.NETLINK_GET_STRICT_CHK}},
+	{level: unix.SOL_PACKET, class: classPacket, names: []int{unix.PACKET_COPY_THRESH, unix.PACKET_AUXDATA,
+		unix.PACKET_ORIGDEV, unix.PACKET_VERSION, unix.PACKET_RESERVE, unix.PACKET_LOSS, unix.PACKET_VNET_HDR,
+		unix.PACKET_VNET_HDR_SZ, unix.PACKET_TIMESTAMP, unix.PACKET_TX_HAS_OFF, unix.PACKET_QDISC_BYPASS,
+		unix.PACKET_IGNORE_OUTGOING}},
+
+	{level: unix.SOL_IP, class: classRaw, names: []int{unix.IP_ROUTER_ALERT}, refusal: routerAlerts},
+	{level: unix.SOL_IPV6, class: classRaw, names: []int{unix.IPV6_ROUTER_ALERT}, refusal: routerAlerts},
 	{level: unix.SOL_IP, class: classIP, names: []int{unix.IP_UNICAST_IF}, refusal: onInterface},
 	{level: unix.SOL_IP, class: classUDP, names: []int{unix.IP_MULTICAST_IF}, refusal: onInterface},
 	{level: unix.SOL_IPV6, class: classIP, names: []int{unix.IPV6_UNICAST_IF}, refusal: onInterface},
@@ -113,7 +133,7 @@ var optionTable = [...]optionGroup{
 	{level: unix.SOL_UDP, class: classUDP, names: []int{unix.UDP_ENCAP}, refusal: "carries a tunnel (UDP_ENCAP)"},
 }
 
-const onInterface = "is bound to an interface"
+const onInterface, routerAlerts = "is bound to an interface", "intercepts the packets that this node forwards"
 
 // empty is the usual value of an option that has no bytes on a new socket.
 const empty = -2

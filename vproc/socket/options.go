@@ -15,7 +15,7 @@ import (
 )
 
 // valueSize is the size in bytes of the longest value that is carried, other than a filter.
-const valueSize = 16
+const valueSize = 32
 
 // Options returns the options of a Unix, TCP or UDP socket. It omits most of those that have their usual value. It
 // fails if the socket has an option that cannot be restored.
@@ -147,6 +147,11 @@ func (o *Option) set(fd int, now []byte) error {
 		return nil
 	case o.is(unix.SOL_IPV6, unix.IPV6_V6ONLY):
 		_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_V6ONLY, numberOf(o.Value)) // fails after bind(2)
+		return nil
+	case o.is(unix.SOL_SOCKET, unix.SO_BINDTODEVICE):
+		if err := unix.BindToDevice(fd, unix.ByteSliceToString(o.Value)); err != nil {
+			return fmt.Errorf("interface %s: %w", unix.ByteSliceToString(o.Value), err)
+		}
 		return nil
 	case o.is(unix.SOL_SOCKET, unix.SO_SNDBUF): // the kernel doubles these two: socket(7)
 		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, numberOf(o.Value)/2)

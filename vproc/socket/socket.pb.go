@@ -706,6 +706,99 @@ func (x *Datagram) GetSenderName() []byte {
 	return nil
 }
 
+// LowLevel is a raw, ping, netlink or packet socket.
+type LowLevel struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Family        int32                  `protobuf:"varint,1,opt,name=family,proto3" json:"family,omitempty"`
+	Type          int32                  `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	Protocol      int32                  `protobuf:"varint,3,opt,name=protocol,proto3" json:"protocol,omitempty"` // for socket(2)
+	Options       []*Option              `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty"`
+	Name          []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`         // a struct sockaddr for bind(2), or empty
+	Peer          []byte                 `protobuf:"bytes,6,opt,name=peer,proto3" json:"peer,omitempty"`         // the same for connect(2)
+	Requests      []*Option              `protobuf:"bytes,7,rep,name=requests,proto3" json:"requests,omitempty"` // calls of setsockopt(2) after those: memberships and rings
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LowLevel) Reset() {
+	*x = LowLevel{}
+	mi := &file_vproc_socket_socket_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LowLevel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LowLevel) ProtoMessage() {}
+
+func (x *LowLevel) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_socket_socket_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LowLevel.ProtoReflect.Descriptor instead.
+func (*LowLevel) Descriptor() ([]byte, []int) {
+	return file_vproc_socket_socket_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *LowLevel) GetFamily() int32 {
+	if x != nil {
+		return x.Family
+	}
+	return 0
+}
+
+func (x *LowLevel) GetType() int32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *LowLevel) GetProtocol() int32 {
+	if x != nil {
+		return x.Protocol
+	}
+	return 0
+}
+
+func (x *LowLevel) GetOptions() []*Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *LowLevel) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *LowLevel) GetPeer() []byte {
+	if x != nil {
+		return x.Peer
+	}
+	return nil
+}
+
+func (x *LowLevel) GetRequests() []*Option {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
 var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 
 const file_vproc_socket_socket_proto_rawDesc = "" +
@@ -795,7 +888,15 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x16\n" +
 	"\x06sender\x18\x02 \x01(\x04R\x06sender\x12\x1f\n" +
 	"\vsender_name\x18\x03 \x01(\fR\n" +
-	"senderNameB\x12Z\x10ssi/vproc/socketb\x06proto3"
+	"senderName\"\xd8\x01\n" +
+	"\bLowLevel\x12\x16\n" +
+	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\x05R\bprotocol\x12,\n" +
+	"\aoptions\x18\x04 \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\fR\x04name\x12\x12\n" +
+	"\x04peer\x18\x06 \x01(\fR\x04peer\x12.\n" +
+	"\brequests\x18\a \x03(\v2\x12.ssi.socket.OptionR\brequestsB\x12Z\x10ssi/vproc/socketb\x06proto3"
 
 var (
 	file_vproc_socket_socket_proto_rawDescOnce sync.Once
@@ -809,7 +910,7 @@ func file_vproc_socket_socket_proto_rawDescGZIP() []byte {
 	return file_vproc_socket_socket_proto_rawDescData
 }
 
-var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_vproc_socket_socket_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_vproc_socket_socket_proto_goTypes = []any{
 	(*State)(nil),      // 0: ssi.socket.State
 	(*Pending)(nil),    // 1: ssi.socket.Pending
@@ -817,6 +918,7 @@ var file_vproc_socket_socket_proto_goTypes = []any{
 	(*Connection)(nil), // 3: ssi.socket.Connection
 	(*Unix)(nil),       // 4: ssi.socket.Unix
 	(*Datagram)(nil),   // 5: ssi.socket.Datagram
+	(*LowLevel)(nil),   // 6: ssi.socket.LowLevel
 }
 var file_vproc_socket_socket_proto_depIdxs = []int32{
 	2, // 0: ssi.socket.State.options:type_name -> ssi.socket.Option
@@ -824,11 +926,13 @@ var file_vproc_socket_socket_proto_depIdxs = []int32{
 	1, // 2: ssi.socket.State.pending:type_name -> ssi.socket.Pending
 	5, // 3: ssi.socket.Unix.queue:type_name -> ssi.socket.Datagram
 	2, // 4: ssi.socket.Unix.options:type_name -> ssi.socket.Option
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	2, // 5: ssi.socket.LowLevel.options:type_name -> ssi.socket.Option
+	2, // 6: ssi.socket.LowLevel.requests:type_name -> ssi.socket.Option
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_vproc_socket_socket_proto_init() }
@@ -843,7 +947,7 @@ func file_vproc_socket_socket_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_socket_socket_proto_rawDesc), len(file_vproc_socket_socket_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

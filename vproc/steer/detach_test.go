@@ -283,3 +283,37 @@ func TestDetachAfterCrash(t *testing.T) {
 	expectRead(t, j.fds[1], "after")
 	reach(t, "127.0.0.1:80", j.fds[0])
 }
+
+// A job's socket stays bound to an interface if it has no address yet, or if that is the loopback interface.
+func TestDetachKeepsInterface(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n := newTwoNodes(t)
+	testkit.Must(t, shell("ip link add own type veth peer other"))
+	on := func(device string) int {
+		fd := newSocket(t, unix.AF_INET, unix.SOCK_STREAM, 0)
+		testkit.Must(t, unix.BindToDevice(fd, device))
+		return fd
+	}
+	refused := n.quiet(bindSocket(t, on("own"), "0.0.0.0:81"))
+	if err := refused.dump(); err == nil || !strings.Contains(err.Error(), "bound to an interface") {
+		t.Errorf("a listener on another interface: %v", err)
+	}
+	refused.end(false)
+	j, lacking := n.quiet(on("own"), bindSocket(t, on("lo"), "0.0.0.0:80")), n.quiet(on("other"))
+	testkit.Must(t, errors.Join(j.dump(), lacking.dump()))
+	enterTarget(t)
+	testkit.Must(t, errors.Join(shell("ip link add third type veth peer own"), j.restore()))
+	if err := lacking.restore(); !errors.Is(err, unix.ENODEV) {
+		t.Errorf("an interface that the target lacks: %v", err)
+	}
+	j.end(true)
+	lacking.end(false)
+	for i, want := range []string{"own", "lo"} {
+		if got, _ := unix.GetsockoptString(j.fds[i], unix.SOL_SOCKET, unix.SO_BINDTODEVICE); got != want {
+			t.Errorf("the interface is %q, want %q", got, want)
+		}
+	}
+	reach(t, "127.0.0.1:80", j.fds[1])
+}

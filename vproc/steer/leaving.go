@@ -60,6 +60,8 @@ func (l *leaving) describe(fd int) error {
 func (l *leaving) checkForwardable() error {
 	switch mark := l.Option(unix.SOL_SOCKET, unix.SO_MARK); {
 	case !l.Reachable():
+	case l.CheckDevice(false) != nil: // it is a guest
+		return l.CheckDevice(false)
 	case mark != 0 && !l.UDP(), mark == fromTunnel: // a UDP placeholder applies its own mark
 		return errors.New("the socket has a mark (SO_MARK), which forwarded packets would lose")
 	case l.Option(unix.SOL_IPV6, unix.IPV6_MINHOPCOUNT) != 0:
@@ -85,9 +87,14 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 			return d.sockets[i], nil
 		}
 	}
-	if state.Bound && !d.detaches(l.flow) { // no route would follow its listen(2) or connect(2)
+	state.Detached = (state.Reachable() || state.Bound) && d.detaches(l.flow)
+	if err := state.CheckDevice(d.Detach); err != nil {
+		return nil, err
+	}
+	if state.Bound && !state.Detached { // no route would follow its listen(2) or connect(2)
 		return nil, fmt.Errorf("the socket is not connected, but is bound to a port or address; %w", socket.ErrBusy)
 	} else if !state.Reachable() {
+		state.Detached = false // it needs no route
 		return l, nil
 	}
 	if len(d.sockets) == 0 && d.pidfd >= 0 { // a connection that a listener passes on is of no process
@@ -98,7 +105,6 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 	if l.fd, err = dup(fd); err != nil {
 		return nil, err
 	}
-	state.Detached = d.detaches(l.flow)
 	if err := d.s.divert(l, d.uid); err != nil {
 		_ = unix.Close(l.fd)
 		return nil, err
