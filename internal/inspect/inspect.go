@@ -30,9 +30,10 @@ const (
 type Inspector struct {
 	descriptors, holders, mappings, mappedFiles, ports int
 
-	mu     sync.Mutex // guards the content of filter, and aio
+	mu     sync.Mutex // guards the content of filter, aio and queues
 	filter *ebpf.Map
-	aio    *os.File // the program of AIOContexts; nil until it is needed
+	aio    *os.File     // the program of AIOContexts; nil until it is needed
+	queues *queueReader // likewise
 }
 
 // Load loads the programs, which takes some tens of milliseconds. The caller must close the result.
@@ -66,6 +67,7 @@ func (in *Inspector) Close() {
 			_ = unix.Close(program)
 		}
 		_, _ = in.filter.Close(), in.aio.Close()
+		in.queues.close()
 	}
 }
 

@@ -32,34 +32,35 @@ func TestJobSocketHasOtherUsers(t *testing.T) {
 	c.Expect(nil, "cd /srv; mkfifo dialog; /usr/bin/python3 -S jobsenders.py", "^ok\n$")
 }
 
-// TestPendingDataIsRefused: data in a connection that is not accepted yet cannot be read, and stays where it is.
+// TestPendingDataIsRefused: a large write to a connection that is not accepted yet cannot be read, and stays where it
+// is.
 func TestPendingDataIsRefused(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 2)
 	c.Script(1, `cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 -Sc 'import os, signal, socket
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 listener, client = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
-listener.bind("/run/listener"); listener.listen(); client.connect("/run/listener"); client.send(b"early")
+listener.bind("/run/listener"); listener.listen(); client.connect("/run/listener"); client.send(b"early" * 9999)
 print(os.getpid(), file=open("dialog", "w"), flush=True); signal.sigwait([signal.SIGUSR1])
-print(listener.accept()[0].recv(9), file=open("dialog", "w"), flush=True)' </dev/null >/dev/null 2>&1; cat dialog >pid`)
+print(listener.accept()[0].recv(5), file=open("dialog", "w"), flush=True)' </dev/null >/dev/null 2>&1; cat dialog >pid`)
 	c.ExpectStatus(nil, "migrate -j 2 $(cat /srv/pid)", 1, "^$", "has sent data, and its connection is not accepted")
 	c.Expect(nil, "kill -USR1 $(cat /srv/pid); cat /srv/dialog", "^b'early'\n$")
 }
 
-// TestEmptyDatagramIsNotLost: the kernel shows an empty datagram to only one snapshot. A pair migrates with it once,
-// and after a dry run only when it has been read.
+// TestEmptyDatagramIsNotLost: MSG_PEEK shows an empty datagram only once. A pair keeps it even if the program or a dry
+// run has peeked at it.
 func TestEmptyDatagramIsNotLost(t *testing.T) {
 	t.Parallel()
 	c := harness.StartCFS(t, 2)
 	c.Script(1, `cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 -Sc 'import os, signal, socket
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-a, b = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM); a.send(b"1"); a.send(b""); a.send(b"2")
+a, b = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM); [a.send(data) for data in (b"", b"1", b"", b"2")]
+b.recv(9, socket.MSG_PEEK)
 said = os.getpid()
 while True:
     with open("dialog", "w") as f: print(said, file=f)
     signal.sigwait([signal.SIGUSR1]); said = list(iter(lambda: b.recv(9), b"2"))' </dev/null >/dev/null 2>&1
 cat dialog >pid; migrate -j 2 $(cat pid); migrate --dry-run -j 1 $(cat pid)`)
-	c.ExpectStatus(nil, "migrate -j 1 $(cat /srv/pid)", 1, "^$", "has an empty datagram")
-	c.Expect(nil, "cd /srv; kill -USR1 $(cat pid); cat dialog; migrate -j 1 $(cat pid) >/dev/null",
-		`^\[b'1', b''\]\n$`)
+	c.Expect(nil, "cd /srv; migrate -j 1 $(cat pid) >/dev/null && kill -USR1 $(cat pid) && cat dialog",
+		`^\[b'', b'1', b''\]\n$`)
 }

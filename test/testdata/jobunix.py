@@ -171,16 +171,19 @@ def pending():
         clients = [[new(None, kind, name), new("", kind, name), new(None, kind, name)] for name, kind in wanted]
         before = [names(*some) for some in clients]
         for some in clients:
+            some[1].send(b"1"), some[2].send(b"2" * 3000), some[2].send(b"3")
             some[2].shutdown(socket.SHUT_WR)
         yield
         expect("names", [names(*some) for some in clients], before)
         for listener, some in zip(listeners, clients):
-            some[0].send(b"0"), some[1].send(b"1")
-            for client, data in zip(some, (b"0", b"1", b"")):
+            some[0].send(b"0"), some[1].send(b"4")
+            for client, data in zip(some, ([b"0"], [b"1", b"4"], [b"2" * 3000, b"3", b""])):
                 expect("ready", select.select([listener], [], [], 0)[0], [listener])
                 with client, listener.accept()[0] as accepted:
-                    expect("connection", (accepted.recv(9, MSG_DONTWAIT), accepted.getpeername(), peer(accepted),
-                                          peer(client)), (data, client.getsockname(), (USER, USER), (USER, USER)))
+                    got = [accepted.recv(len(d) or 1, MSG_DONTWAIT) for d in data]
+                    expect("connection", (got, accepted.getpeername(), peer(accepted), peer(client)),
+                           (data, client.getsockname(), (USER, USER), (USER, USER)))
+                    expect("more data", error_of(accepted.recv, 1, MSG_DONTWAIT), "EAGAIN" if data[-1] else None)
             expect("further connections", select.select([listener], [], [], 0)[0], [])
 
 

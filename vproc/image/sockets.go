@@ -86,10 +86,14 @@ type peekChecker interface {
 	CheckPeek(fd int, messages []usock.Message) error
 }
 
-// peekQueue is like usock.Peek, but fails if the result is known to be incomplete.
+// peekQueue is like usock.Peek, but includes all empty datagrams, or fails if some are known to be missing.
 func (s *Snapshot) peekQueue(fd int) ([]usock.Message, error) {
 	messages, err := usock.Peek(fd)
-	if checker, is := s.keeper.(peekChecker); is && err == nil {
+	complete := false
+	if err == nil {
+		messages, complete, err = socket.AddEmpty(s.survey.inspector, fd, messages)
+	}
+	if checker, is := s.keeper.(peekChecker); is && err == nil && !complete {
 		err = checker.CheckPeek(fd, messages)
 	}
 	return messages, err

@@ -22,7 +22,7 @@ func (s *Snapshot) findWeb() error {
 	if s.set.web != nil || !s.InJob() || s.keeper == nil {
 		return nil
 	}
-	web, seen := &socket.Web{}, map[uint64]bool{0: true}
+	web, seen := &socket.Web{Inspector: s.survey.inspector}, map[uint64]bool{0: true}
 	for _, o := range s.set.files {
 		inode := socketInode(o.link)
 		if seen[inode] {

@@ -500,6 +500,7 @@ type Unix struct {
 	Queue         []*Datagram            `protobuf:"bytes,14,rep,name=queue,proto3" json:"queue,omitempty"`
 	Shutdown      int32                  `protobuf:"varint,15,opt,name=shutdown,proto3" json:"shutdown,omitempty"` // as in sock_diag(7)
 	Options       []*Option              `protobuf:"bytes,16,rep,name=options,proto3" json:"options,omitempty"`    // unless it listens
+	Sent          [][]byte               `protobuf:"bytes,17,rep,name=sent,proto3" json:"sent,omitempty"`          // of a pending connection: the messages or writes that wait for the server
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -642,6 +643,13 @@ func (x *Unix) GetShutdown() int32 {
 func (x *Unix) GetOptions() []*Option {
 	if x != nil {
 		return x.Options
+	}
+	return nil
+}
+
+func (x *Unix) GetSent() [][]byte {
+	if x != nil {
+		return x.Sent
 	}
 	return nil
 }
@@ -864,7 +872,7 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\tdescribed\x18\n" +
 	" \x01(\x03R\tdescribedB\f\n" +
 	"\n" +
-	"_timestamp\"\xb1\x03\n" +
+	"_timestamp\"\xc5\x03\n" +
 	"\x04Unix\x12\x14\n" +
 	"\x05inode\x18\x01 \x01(\x04R\x05inode\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x12\n" +
@@ -883,7 +891,8 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\apending\x18\r \x01(\rR\apending\x12*\n" +
 	"\x05queue\x18\x0e \x03(\v2\x14.ssi.socket.DatagramR\x05queue\x12\x1a\n" +
 	"\bshutdown\x18\x0f \x01(\x05R\bshutdown\x12,\n" +
-	"\aoptions\x18\x10 \x03(\v2\x12.ssi.socket.OptionR\aoptions\"W\n" +
+	"\aoptions\x18\x10 \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x12\n" +
+	"\x04sent\x18\x11 \x03(\fR\x04sent\"W\n" +
 	"\bDatagram\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x16\n" +
 	"\x06sender\x18\x02 \x01(\x04R\x06sender\x12\x1f\n" +

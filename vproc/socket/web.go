@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/inspect"
 	"ssi/internal/sockdiag"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -25,6 +26,8 @@ import (
 // They are described one by one, and restored together by Wire. A Web also finds the job's TCP connections that are
 // not accepted yet; see Backlog. The zero value is empty, and so is nil.
 type Web struct {
+	Inspector *inspect.Inspector // may be nil
+
 	all     map[uint32]*strand // the job's Unix sockets by inode, whether members or not
 	outside []sockdiag.Unix    // the other datagram sockets of the node
 
@@ -123,10 +126,7 @@ func (w *Web) Describe(fd int, inode uint64) (u *Unix, pid int, err error) {
 	case s.Type == unix.SOCK_DGRAM:
 		err = cmp.Or(w.describePeer(fd, s, u), w.describeQueue(fd, s, u))
 	case s.connected:
-		// Only accept(2) would make that readable, which cannot be undone.
-		if unread, _ := unix.IoctlGetInt(fd, unix.SIOCOUTQ); unread > 0 {
-			err = fmt.Errorf("the socket has sent data, and its connection is not accepted yet; %w", ErrBusy)
-		}
+		err = w.describeSent(fd, u)
 	}
 	if err == nil && sys.Events(fd, 0)&unix.POLLERR != 0 {
 		err = fmt.Errorf("the socket has an error that the process has not read; %w", ErrBusy)
@@ -163,6 +163,9 @@ func (w *Web) describePeer(fd int, s *strand, u *Unix) error {
 }
 
 func (w *Web) describeQueue(fd int, s *strand, u *Unix) error {
+	if w.hasEmpty(fd) { // its sender may be unknown
+		return ErrEmpty
+	}
 	messages, err := usock.Peek(fd)
 	for _, m := range messages {
 		usock.CloseAll(m.Files) // the caller has refused those

@@ -39,7 +39,7 @@ func Wire(all []*Wired) (err error) {
 	}
 	for _, step := range []func(*Wired) error{
 		func(m *Wired) error { return w.fill(m, m.early()) }, w.connect,
-		func(m *Wired) error { return w.fill(m, len(m.Queue)) }, (*Wired).finish,
+		func(m *Wired) error { return w.fill(m, len(m.Queue)) }, (*Wired).sendAgain, (*Wired).finish,
 	} {
 		for _, m := range all {
 			if failed := step(m); failed != nil && err == nil {

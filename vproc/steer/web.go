@@ -70,7 +70,7 @@ func (s *Steering) checkNoneEmpty(fd int, u *socket.Unix) error {
 	if readable && first == 0 || len(u.Queue) > 0 && s.withEmpty[u.Inode] ||
 		slices.ContainsFunc(u.Queue, func(d *socket.Datagram) bool { return len(d.Data) == 0 }) {
 		s.withEmpty[u.Inode] = true
-		return errEmpty
+		return socket.ErrEmpty
 	}
 	delete(s.withEmpty, u.Inode)
 	return nil
@@ -84,7 +84,7 @@ func (d *Departure) CheckPeek(fd int, messages []usock.Message) error {
 	defer s.mu.Unlock()
 	switch {
 	case s.withEmpty[inode] && sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:
-		return errEmpty
+		return socket.ErrEmpty
 	case slices.ContainsFunc(messages, func(m usock.Message) bool { return len(m.Data) == 0 }):
 		s.withEmpty[inode] = true
 	default:
@@ -92,8 +92,6 @@ func (d *Departure) CheckPeek(fd int, messages []usock.Message) error {
 	}
 	return nil
 }
-
-var errEmpty = fmt.Errorf("the socket has an empty datagram; %w", socket.ErrBusy)
 
 // describeClient notes who has made a pending connection. The kernel tells that only after accept(2).
 func describeClient(fd, pid int, u *socket.Unix) error {
