@@ -188,6 +188,15 @@ def pending():
 
 
 @case
+def own_pair():
+    ends = socket.socketpair()
+    while True:
+        yield
+        expect("creator", {struct.unpack("3i", s.getsockopt(SOL_SOCKET, socket.SO_PEERCRED, 12)) for s in ends},
+               {(os.getpid(), USER, USER)})
+
+
+@case
 def unconnected():
     while True:
         with new() as s:

@@ -2,6 +2,7 @@ package image
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/internal/usock"
+	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 )
 
@@ -166,13 +168,43 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 		own = r.Files[i].peerEnd()
 	}
 	own.Name = string(f.Path)
-	ends, err := usock.Join(kind, own, f.peerEnd())
+	ends, err := r.join(kind, own, f.peerEnd())
 	if err != nil {
 		return -1, err
 	}
 	r.pairs[inode], r.opened = ends, append(r.opened, ends[:]...)
 	r.pairs[peer] = [2]int{ends[1], ends[0]}
 	return ends[0], nil
+}
+
+// join is like usock.Join. If the process has made the pair, it does so again, because only that gives SO_PEERCRED the
+// PID of a living process.
+func (r *Restorer) join(kind int, a, b usock.End) (ends [2]int, err error) {
+	const unchanged = -1
+	self := usock.End{User: uint32(r.Credentials.Users[1]), Group: uint32(r.Credentials.Groups[1]), PID: r.p.PID}
+	if a != self || b != self {
+		return usock.Join(kind, a, b)
+	}
+	var create, discard inject.Batch
+	numbers := make([]byte, 8)
+	create.Call("set its group", unix.SYS_SETRESGID, unchanged, self.Group, unchanged)
+	create.Call("set its user", unix.SYS_SETRESUID, unchanged, self.User, unchanged)
+	create.Call("socketpair", unix.SYS_SOCKETPAIR, unix.AF_UNIX, kind, 0, numbers)
+	create.Call("become root again", unix.SYS_SETRESUID, unchanged, 0, unchanged)
+	create.Call("become root again", unix.SYS_SETRESGID, unchanged, 0, unchanged)
+	if err := r.p.Main().Run(&create); err != nil {
+		return ends, err
+	}
+	var errs [2]error
+	for i := range ends {
+		fd := int(binary.NativeEndian.Uint32(numbers[4*i:]))
+		ends[i], errs[i] = r.p.File(fd)
+		discard.Call("close", unix.SYS_CLOSE, fd)
+	}
+	if err = cmp.Or(errs[0], errs[1], r.p.Main().Run(&discard)); err != nil {
+		usock.CloseAll(ends[:])
+	}
+	return ends, err
 }
 
 func (f *File) isConnected() bool {
