@@ -44,7 +44,9 @@ func TestJobTakesOtherSockets(t *testing.T) {
 	c.Install("jobother.py")
 	c.Expect(nil, `cd /srv; mkfifo -m 666 dialog; setsid -f /usr/bin/python3 -S jobother.py </dev/null >/dev/null 2>&1
 set -e; cat dialog >pid; pid=$(cat pid); check() { kill -USR1 $pid; cat dialog; }
-for how in "--dry-run -j 2" "-j 2" "-j 1"; do migrate $how $pid >/dev/null; where_pid $pid; check; done
+for command in "migrate --dry-run -j 2 $pid" "ssi drain 1" "ssi undrain 1"; do
+	$command >/dev/null; where_pid $pid; check
+done
 kill -USR2 $pid; cat dialog`, "^1\nok\n2\nok\n1\nok\nok\n$")
 	c.ExpectStatus(nil, "migrate -j 2 $(cat /srv/pid)", 1, "^$", "may not open such a socket on the target")
 }
