@@ -282,6 +282,7 @@ type File struct {
 	Owner         *Owner                 `protobuf:"bytes,70,opt,name=owner,proto3" json:"owner,omitempty"`                   // from version 5 on: see sigio.go
 	Special       *Inode                 `protobuf:"bytes,78,opt,name=special,proto3" json:"special,omitempty"`               // see special.go
 	Renumbered    []uint64               `protobuf:"varint,79,rep,packed,name=renumbered,proto3" json:"renumbered,omitempty"` // from version 5 on: see epoll.go
+	Lease         *Lease                 `protobuf:"bytes,90,opt,name=lease,proto3" json:"lease,omitempty"`                   // from version 5 on: see fileleases.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,6 +443,74 @@ func (x *File) GetRenumbered() []uint64 {
 	return nil
 }
 
+func (x *File) GetLease() *Lease {
+	if x != nil {
+		return x.Lease
+	}
+	return nil
+}
+
+// Lease is one of F_SETLEASE.
+type Lease struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Write         bool                   `protobuf:"varint,1,opt,name=write,proto3" json:"write,omitempty"`
+	Downgrading   bool                   `protobuf:"varint,2,opt,name=downgrading,proto3" json:"downgrading,omitempty"` // it is being broken by a reader
+	Ending        bool                   `protobuf:"varint,3,opt,name=ending,proto3" json:"ending,omitempty"`           // it is being broken by a writer
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lease) Reset() {
+	*x = Lease{}
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lease) ProtoMessage() {}
+
+func (x *Lease) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lease.ProtoReflect.Descriptor instead.
+func (*Lease) Descriptor() ([]byte, []int) {
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Lease) GetWrite() bool {
+	if x != nil {
+		return x.Write
+	}
+	return false
+}
+
+func (x *Lease) GetDowngrading() bool {
+	if x != nil {
+		return x.Downgrading
+	}
+	return false
+}
+
+func (x *Lease) GetEnding() bool {
+	if x != nil {
+		return x.Ending
+	}
+	return false
+}
+
 // Owner is struct f_owner_ex, and the signal of F_SETSIG.
 type Owner struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -454,7 +523,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +535,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +548,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Owner) GetKind() int32 {
@@ -514,7 +583,7 @@ type Parcel struct {
 
 func (x *Parcel) Reset() {
 	*x = Parcel{}
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -526,7 +595,7 @@ func (x *Parcel) String() string {
 func (*Parcel) ProtoMessage() {}
 
 func (x *Parcel) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -539,7 +608,7 @@ func (x *Parcel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parcel.ProtoReflect.Descriptor instead.
 func (*Parcel) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Parcel) GetPiece() uint32 {
@@ -570,7 +639,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_vproc_image_files_proto_msgTypes[4]
+	mi := &file_vproc_image_files_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +651,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[4]
+	mi := &file_vproc_image_files_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +664,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Lock) GetKind() string {
@@ -672,7 +741,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
 	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
 	"\x06shared\x18H \x01(\bR\x06shared\x12\x1b\n" +
-	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xf8\x04\n" +
+	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xa0\x05\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -694,10 +763,15 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aspecial\x18N \x01(\v2\x10.ssi.image.InodeR\aspecial\x12\x1e\n" +
 	"\n" +
 	"renumbered\x18O \x03(\x04R\n" +
-	"renumbered\x1a>\n" +
+	"renumbered\x12&\n" +
+	"\x05lease\x18Z \x01(\v2\x10.ssi.image.LeaseR\x05lease\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"E\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"W\n" +
+	"\x05Lease\x12\x14\n" +
+	"\x05write\x18\x01 \x01(\bR\x05write\x12 \n" +
+	"\vdowngrading\x18\x02 \x01(\bR\vdowngrading\x12\x16\n" +
+	"\x06ending\x18\x03 \x01(\bR\x06ending\"E\n" +
 	"\x05Owner\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\x05R\x04kind\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x12\x16\n" +
@@ -725,28 +799,30 @@ func file_vproc_image_files_proto_rawDescGZIP() []byte {
 	return file_vproc_image_files_proto_rawDescData
 }
 
-var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_vproc_image_files_proto_goTypes = []any{
 	(*Inode)(nil),         // 0: ssi.image.Inode
 	(*File)(nil),          // 1: ssi.image.File
-	(*Owner)(nil),         // 2: ssi.image.Owner
-	(*Parcel)(nil),        // 3: ssi.image.Parcel
-	(*Lock)(nil),          // 4: ssi.image.Lock
-	nil,                   // 5: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 6: ssi.socket.Option
+	(*Lease)(nil),         // 2: ssi.image.Lease
+	(*Owner)(nil),         // 3: ssi.image.Owner
+	(*Parcel)(nil),        // 4: ssi.image.Parcel
+	(*Lock)(nil),          // 5: ssi.image.Lock
+	nil,                   // 6: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 7: ssi.socket.Option
 }
 var file_vproc_image_files_proto_depIdxs = []int32{
-	5, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	4, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
-	6, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
-	3, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
-	2, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
+	6, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
+	5, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
+	7, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
+	4, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
+	3, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
 	0, // 5: ssi.image.File.special:type_name -> ssi.image.Inode
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	2, // 6: ssi.image.File.lease:type_name -> ssi.image.Lease
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_files_proto_init() }
@@ -760,7 +836,7 @@ func file_vproc_image_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_files_proto_rawDesc), len(file_vproc_image_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -42,7 +42,7 @@ func (r *Restorer) Hold() (h Held, fds []int) {
 		if fd < 0 || r.carried[n] || in.Described || in.Object != "" { // these are not found by name
 			continue
 		}
-		if in.Networked && in.regular() { // O_PATH does not keep a removed file on its server
+		if in.Networked && in.regular() && !r.hasWriteLease(n) { // O_PATH does not keep a removed file on its server
 			if open, err := r.openAgain(fd, unix.O_RDONLY|unix.O_NONBLOCK); err == nil {
 				fd = open
 			}

@@ -125,6 +125,7 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 		return err
 	}
 	in := s.Inodes[f.Inode-1]
+	in.Watched = in.Watched || f.Lease != nil // no other file will do
 	if f.Flags&unix.O_PATH == 0 {
 		if err := s.startSync(in, f.own, func() (int, error) { return s.copyOf(f) }); err != nil {
 			return err

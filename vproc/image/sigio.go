@@ -35,6 +35,7 @@ func (f *openFile) takeOwner() error {
 func (s *Snapshot) checkSIGIO(f *openFile) error {
 	o, async := f.Owner, f.Flags&unix.O_ASYNC != 0 && f.Flags&unix.O_PATH == 0
 	own := o.GetKind() == sys.OwnerProcess && int(o.GetPid()) == s.p.PID
+	member := f.Lease != nil && o.GetKind() == sys.OwnerProcess && s.set.Has(int(o.GetPid()))
 	switch {
 	case f.Kind == kindCommon:
 	case !async && (o == nil || f.Stream != 0 || f.Kind == KindTerminal): // a terminal keeps that of earlier programs
@@ -45,9 +46,11 @@ func (s *Snapshot) checkSIGIO(f *openFile) error {
 		return errors.New(errAsync + ", and its owner has exited")
 	case f.stat.Mode&unix.S_IFMT == unix.S_IFDIR:
 		return errors.New("it may be watched with F_NOTIFY")
-	case o.Pid != 0 && !own && (o.Kind != sys.OwnerThread || s.p.Thread(int(o.Pid)) == nil):
+	case f.Lease != nil && f.Kind != "file":
+		return errors.New(errLease)
+	case o.Pid != 0 && !own && !member && (o.Kind != sys.OwnerThread || s.p.Thread(int(o.Pid)) == nil):
 		return fmt.Errorf("it sends its signals to another process or a group, %d (F_SETOWN)", o.Pid)
-	case async && o.Signal != 0 && len(f.Descriptors) > 1:
+	case async && o.Signal != 0 && len(f.Descriptors) > 1 && !f.Lease.GetEnding():
 		return errors.New(errAsync + ", and the descriptor that its signals name is not known")
 	case async && o.Pid != 0 && f.signalsLate() && !s.expectsSIGIO():
 		return errors.New(errAsync + ", but SIGIO would kill it")

@@ -23,7 +23,7 @@ func (g group) carryShmFiles(set *image.Set) *image.ShmFiles {
 // the whole group. A member that fails after that is killed if it would keep only half of a shared resource.
 func (g group) commit(eng *Engine, share bool, shm *image.ShmFiles) (err error) {
 	for _, m := range g {
-		if err := m.snapshot.CheckWatches(); err != nil {
+		if err := cmp.Or(m.snapshot.CheckWatches(), m.snapshot.CheckLeases()); err != nil {
 			g.discardCopies()
 			return g.wrapError(m, errno.New(errno.Stale, "", 0, "%w", err))
 		}
