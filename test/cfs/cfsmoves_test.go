@@ -197,6 +197,12 @@ moved=0; while [ $moved -lt 45 ]; do
 	if why=$(migrate $(((moved + 1) % 3 + 1)) $P 2>&1); then moved=$((moved + 1)); else echo "$why" | grep -v 'unread events'; fi
 done
 : >/srv/stop; wait $makers; mkdir /srv/w/end; ask 'wrong()'; end`, `^1\n\[\]\nstatus 0\n$`)
+	// The watch of an unlinked file ends with the last close: IN_MODIFY, IN_DELETE_SELF and IN_IGNORED.
+	c.Expect(nil, evaluator+`cd /srv; evaluate 'i, f = c.inotify_init(), os.open("gone", os.O_RDWR | os.O_CREAT)
+c.inotify_add_watch(i, b"gone", 0x402); os.unlink("gone")
+def event(): return hex(struct.unpack("4xI8x", os.read(i, 16))[0])'; ask 1
+for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'os.write(f, b"a"), event()'; done
+ask 'os.close(f), event(), event()'; end`, `^1\n(\(1, '0x2'\)\n){4}\(None, '0x400', '0x8000'\)\nstatus 0\n$`)
 }
 
 // TestCFSMovedMapping: two processes count in one page of a file while one of them migrates from node to node.

@@ -26,7 +26,13 @@ type watchedFiles struct {
 	watchedCFS map[uint64]string // the path of a watched file on each CFS device
 }
 
-const kindInotify = "inotify"
+const (
+	kindInotify = "inotify"
+	minorBits   = 20 // of the kernel's own device numbers
+
+)
+
+var errNoPath = errors.New("the file has no path")
 
 func isInotify(f *openFile) bool { return f.link == "anon_inode:inotify" }
 
@@ -48,7 +54,11 @@ func describeInotify(s *Snapshot, f *openFile) error {
 		if err == nil {
 			n, err = s.takeWatched(device, unix.NewFileHandle(kind, handle))
 		}
-		if err != nil {
+		if errors.Is(err, errNoPath) {
+			if n, err = s.takeUnlinkedWatch(device, inode, mask); err != nil {
+				return fmt.Errorf("the file of watch %d has no path, %w", number, err)
+			}
+		} else if err != nil {
 			return fmt.Errorf("the file system does not identify the file of watch %d: %w", number, err)
 		}
 		f.Values = append(f.Values, number, mask, uint64(n))
@@ -72,8 +82,8 @@ func checkNoEvents(inotify int) error {
 }
 
 // flushEvents reads sys.CFSFlushEvents. Other file systems, and the cfs daemon of release e6d5524d, do nothing.
-func flushEvents(path string, getxattr func(path, name string, value []byte) (int, error)) error {
-	_, err := getxattr(path, sys.CFSFlushEvents, nil)
+func flushEvents(path string) error {
+	_, err := unix.Getxattr(path, sys.CFSFlushEvents, nil)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
 		return nil
 	}
@@ -84,7 +94,7 @@ func flushEvents(path string, getxattr func(path, name string, value []byte) (in
 // has an unread event. A migration must call it again when the target is ready.
 func (s *Snapshot) CheckWatches() error {
 	for _, path := range s.watchedCFS {
-		if err := flushEvents(path, unix.Lgetxattr); err != nil {
+		if err := flushEvents(path); err != nil {
 			return fmt.Errorf("wait for its inotify events: %w; %w", err, socket.ErrBusy)
 		}
 	}
@@ -98,7 +108,6 @@ func (s *Snapshot) CheckWatches() error {
 
 // takeWatched finds a file by its handle, in a mount of the process that has its device.
 func (s *Snapshot) takeWatched(device uint64, handle unix.FileHandle) (uint32, error) {
-	const minorBits = 20 // of the kernel's own numbers
 	mounts, err := s.file("mountinfo")
 	err = cmp.Or(err, errors.New("its file system is not mounted"))
 	for line := range strings.Lines(mounts) {
@@ -132,7 +141,7 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	path := s.path("root" + string(in.Path))
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil || st.Dev != in.Device || st.Ino != in.Number {
-		return 0, errors.New("the file has no path")
+		return 0, errNoPath
 	}
 	key := [2]uint64{in.Device, in.Number}
 	if s.numbers[key] == 0 {
@@ -140,6 +149,33 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	}
 	s.Inodes[s.numbers[key]-1].Watched = true
 	return s.numbers[key], nil
+}
+
+// takeUnlinkedWatch finds a watched CFS file among the descriptors of the process. One of those must keep the watch
+// alive on the target, which opens the file by its handle (unlinked.go).
+func (s *Snapshot) takeUnlinkedWatch(device, inode, mask uint64) (uint32, error) {
+	device = unix.Mkdev(uint32(device>>minorBits), uint32(device&(1<<minorBits-1)))
+	i := slices.IndexFunc(s.open, func(f *openFile) bool {
+		var st unix.Stat_t
+		return f.inode == inode && !f.Passed && strings.HasSuffix(f.link, removedSuffix) &&
+			unix.Stat(f.path(), &st) == nil && st.Dev == device && st.Mode&unix.S_IFMT == unix.S_IFREG
+	})
+	switch {
+	case s.keeper == nil || !s.cfs[device] || i < 0:
+		return 0, errors.New("and is not a CFS file that migrates with the process")
+	case mask&(unix.IN_OPEN|unix.IN_CLOSE_NOWRITE) != 0:
+		return 0, errors.New("and the watch would report that the migration opens it")
+	}
+	n, err := s.takeInode(s.open[i].path(), false)
+	if err != nil {
+		return 0, fmt.Errorf("and cannot be described: %w", err)
+	}
+	in := s.Inodes[n-1]
+	if in.Described {
+		return 0, errors.New("and another process has it open")
+	}
+	in.Watched, in.Shared = true, true
+	return n, nil
 }
 
 // startWatches creates the inotify descriptors of a process that will be restored after the commit.
@@ -170,7 +206,7 @@ func reopenInotify(r *Restorer, f *File) (int, error) {
 	}
 	flush := func() (err error) {
 		for _, file := range networked {
-			err = cmp.Or(err, flushEvents(ownLink(file), unix.Getxattr))
+			err = cmp.Or(err, flushEvents(ownLink(file)))
 		}
 		return err
 	}

@@ -80,5 +80,21 @@ func (r *Restorer) findByHandle(in *Inode) (int, error) {
 	} else if r.Provisional || r.DryRun {
 		return fd, nil
 	}
-	return r.openAgain(fd, unix.O_RDONLY)
+	if fd, err = r.openAgain(fd, unix.O_RDONLY); err == nil && in.Watched {
+		err = r.forgetHandle(in)
+	}
+	return fd, err
+}
+
+// forgetHandle removes the name from the kernel's cache, which would delay IN_DELETE_SELF beyond the last close. No
+// directory has that name, and fuse_unlink in fs/fuse/dir.c drops a dentry after ENOENT.
+func (r *Restorer) forgetHandle(in *Inode) error {
+	dir, name := path.Split(string(in.Handle))
+	fd, err := r.look([]byte(dir))
+	if err != nil {
+		return err
+	} else if err = unix.Unlinkat(fd, name, 0); errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return err
 }
