@@ -27,6 +27,8 @@ type Mapping struct {
 	Private bool
 	// HasPolicy reports whether it has a NUMA policy.
 	HasPolicy bool
+	// MayBeLocked is false if the kernel has no lock on its file.
+	MayBeLocked bool
 	// MayShareTables is false if only the threads of the process use its address space, descriptor table and
 	// working directory. It is no property of the mapping, but asking for it separately would take longer.
 	MayShareTables bool
@@ -67,16 +69,18 @@ func eachMapping(program, pid int, take func(start, end, value uint64)) error {
 // Mappings returns those of a process in ascending order, without [vsyscall].
 func (in *Inspector) Mappings(pid int) (all []Mapping, err error) {
 	err = eachMapping(in.mappings, pid, func(start, end, flags uint64) {
-		all = append(all, Mapping{Start: start &^ 1, End: end &^ 3, Private: start&1 != 0, HasPolicy: end&1 != 0,
-			MayShareTables: end&2 != 0, flags: flags})
+		all = append(all, Mapping{Start: start &^ 3, End: end &^ 3, Private: start&1 != 0, HasPolicy: end&1 != 0,
+			MayBeLocked: start&2 != 0, MayShareTables: end&2 != 0, flags: flags})
 	})
 	return all, err
 }
 
 // mappings returns the equivalent of
 //
+//	locked = vma->vm_file && vma->vm_file->f_inode->i_flctx;
 //	if (vma && task)
-//		write(vma->vm_start | !!vma->anon_vma, vma->vm_end | !!vma->vm_policy | shares << 1, vma->vm_flags);
+//		write(vma->vm_start | !!vma->anon_vma | locked << 1, vma->vm_end | !!vma->vm_policy | shares << 1,
+//			vma->vm_flags);
 func (a *assembler) mappings() asm.Instructions {
 	const of = "vm_area_struct"
 	policy := asm.Mov.Imm(asm.R1, 0)
@@ -89,7 +93,11 @@ func (a *assembler) mappings() asm.Instructions {
 		a.member(asm.R0, object, of, "vm_start", asm.DWord),
 		a.member(asm.R1, object, of, "anon_vma", asm.DWord), asm.JEq.Imm(asm.R1, 0, "unwritten"),
 		asm.Or.Imm(asm.R0, 1),
-		put(0, asm.R0, asm.DWord).WithSymbol("unwritten"),
+		a.member(asm.R1, object, of, "vm_file", asm.DWord).WithSymbol("unwritten"), asm.JEq.Imm(asm.R1, 0, "unlocked"),
+		a.member(asm.R1, asm.R1, "file", "f_inode", asm.DWord),
+		a.member(asm.R1, asm.R1, "inode", "i_flctx", asm.DWord), asm.JEq.Imm(asm.R1, 0, "unlocked"),
+		asm.Or.Imm(asm.R0, 2),
+		put(0, asm.R0, asm.DWord).WithSymbol("unlocked"),
 		a.member(asm.R0, object, of, "vm_flags", asm.DWord), put(16, asm.R0, asm.DWord),
 		a.member(asm.R0, object, of, "vm_end", asm.DWord),
 		policy, asm.JEq.Imm(asm.R1, 0, "tables"), asm.Or.Imm(asm.R0, 1),

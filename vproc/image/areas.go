@@ -16,6 +16,7 @@ type area struct {
 	name      string
 	written   uint64 // bytes of the pages of its own; an upper limit unless it was read from smaps
 	hasPolicy bool   // of NUMA; known only to the Inspector
+	unlocked  bool   // the kernel has no lock on its file; likewise
 }
 
 // inode returns the number of the mapped file's inode, or 0.
@@ -91,6 +92,7 @@ func (s *Snapshot) inspectAreas() []area {
 		if m.Private {
 			a.written = a.size()
 		}
+		a.unlocked = !m.MayBeLocked
 		a.hasPolicy, s.mayShareTables = m.HasPolicy, s.mayShareTables || m.MayShareTables
 	}
 	return all

@@ -114,11 +114,8 @@ func (l heldLease) check() error {
 	} else if strings.HasPrefix(state, "ACTIVE") {
 		return nil
 	}
-	locks, err := os.ReadFile("/proc/.local/locks") // in the process space
-	if err != nil {
-		locks, err = os.ReadFile("/proc/locks")
-	}
-	if err == nil && hasBreaker(string(locks), file) {
+	locks, err := kernelLocks()
+	if err == nil && hasBreaker(locks, file) {
 		return fmt.Errorf("another process waits for its lease (F_SETLEASE); %w", socket.ErrBusy)
 	}
 	return err

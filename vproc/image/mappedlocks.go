@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -24,15 +25,22 @@ import (
 // However, if the process has taken a lock that none of its descriptors holds, and no other process can hold it, then
 // the mapping does.
 
-// takeMappedLocks finds the locks that only a shared mapping holds.
+// takeMappedLocks finds the locks that only a mapping holds. It passes over the private mappings of programs and
+// libraries, which are many, and whose loaders take no locks.
 func (s *Snapshot) takeMappedLocks() error {
+	programs, done := map[uint32]bool{}, map[uint32]bool{0: true}
 	for _, a := range s.areas {
-		if a.Inode == 0 || !a.has("ms") {
+		programs[a.Inode] = programs[a.Inode] || a.has("ex")
+	}
+	kernel := sync.OnceValues(kernelLocks)
+	for _, a := range s.areas {
+		if done[a.Inode] || programs[a.Inode] && !a.has("ms") {
 			continue
 		}
-		locks, err := s.flocksOn(a)
-		if err == nil && len(locks) > s.flocksByDescriptor(a.Inode) {
-			err = s.takeMappedLock(a, locks)
+		done[a.Inode] = true
+		held, err := s.locksOn(a, kernel)
+		if err == nil {
+			err = s.takeLocksOf(a, held)
 		}
 		if err != nil {
 			return a.wrap(err)
@@ -41,27 +49,79 @@ func (s *Snapshot) takeMappedLocks() error {
 	return nil
 }
 
-// flocksOn returns the locks of flock(2) that the process has taken on the file of an area.
-func (s *Snapshot) flocksOn(a area) (locks []*Lock, _ error) {
+// locksOn returns the locks of this node on the file of an area. kernel is kernelLocks.
+func (s *Snapshot) locksOn(a area, kernel func() (string, error)) ([]sys.CFSHeld, error) {
 	switch in := s.Inodes[a.Inode-1]; {
 	case in.Unlinked || in.Object != "" || in.Alias != "":
 		return nil, nil
-	case !s.cfs[in.Device] && s.keeper != nil: // see checkWritten; reading the list takes milliseconds
+	case !s.cfs[in.Device] && (a.unlocked || s.keeper != nil && a.has("sh")): // checkWritten refuses the latter
 		return nil, nil
 	case !s.cfs[in.Device]:
-		return kernelFlocks(s.p.PID, a.file)
+		text, err := kernel()
+		return locksOfOpenFiles(text, a.file), err
 	}
-	s.findOthers() // before this process has the file
 	held, err := s.heldLocks(a.Inode)
 	if errors.Is(err, unix.ENOTTY) { // the cfs daemon is of an earlier release
 		return nil, nil
 	}
-	for _, h := range held {
-		if h.Flock && h.PID == uint32(s.p.PID) {
-			locks = append(locks, &Lock{Kind: "FLOCK", Write: h.Write, Moves: s.keeper != nil, Pid: h.PID})
+	return held, err
+}
+
+// takeLocksOf carries a flock of the process that only an area holds. It fails if the area may hold another lock.
+func (s *Snapshot) takeLocksOf(a area, held []sys.CFSHeld) error {
+	var flocks []*Lock
+	var described []sys.CFSLock
+	for _, f := range s.Files {
+		for _, l := range f.Locks {
+			if f.Inode == a.Inode {
+				described = append(described, l.ofCFS())
+			}
 		}
 	}
-	return locks, err
+	movable := s.keeper == nil || s.cfs[s.Inodes[a.Inode-1].Device]
+	for _, h := range held {
+		own, i := h.PID == uint32(s.p.PID), slices.Index(described, h.CFSLock)
+		switch {
+		case own && h.Flock && movable:
+			flocks = append(flocks, &Lock{Kind: "FLOCK", Write: h.Write, Moves: s.keeper != nil, Pid: h.PID})
+		case !own && usesFile(int(h.PID), a):
+		case i >= 0:
+			described = slices.Delete(described, i, i+1)
+		case own || !s.isLockedElsewhere(a):
+			return fmt.Errorf("the mapping may hold a lock that cannot be carried; %w when the lock is released",
+				socket.ErrBusy)
+		}
+	}
+	if len(flocks) > s.flocksByDescriptor(a.Inode) {
+		return s.takeMappedLock(a, flocks)
+	}
+	return nil
+}
+
+// usesFile reports whether a process has the file of an area open or mapped.
+func usesFile(pid int, a area) bool {
+	fds, _ := proc.Numbers(pathOf(pid, "fd")) // empty if it has exited
+	if slices.ContainsFunc(fds, func(fd int) bool {
+		var st unix.Statx_t
+		err := unix.Statx(unix.AT_FDCWD, holder{pid, fd}.path(), unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st)
+		return err == nil && a.file == fmt.Sprintf("%02x:%02x %d", st.Dev_major, st.Dev_minor, st.Ino)
+	}) {
+		return true
+	}
+	areas, _ := areasOf(pid, "maps") // likewise
+	return slices.ContainsFunc(areas, func(o area) bool { return o.file == a.file })
+}
+
+// isLockedElsewhere reports whether a descriptor of another process, or a mapping that stays, may hold a lock on the
+// file of an area. It is slow, and only for a lock whose taker no longer has the file or is not known.
+func (s *Snapshot) isLockedElsewhere(a area) bool {
+	in := s.Inodes[a.Inode-1]
+	all := others{files: map[string][]holder{},
+		but: func(pid int) bool { return pid == s.p.PID || pid == os.Getpid() }}
+	all.readLinks()
+	return slices.ContainsFunc(all.files[string(in.Path)], func(h holder) bool {
+		return h.mayHaveLocks(s.cfs[in.Device])
+	}) || s.others.mapper(a.file) != 0
 }
 
 // heldLocks returns all locks of this node on a CFS file.
@@ -78,16 +138,26 @@ func (s *Snapshot) heldLocks(n uint32) ([]sys.CFSHeld, error) {
 	return locks, nil
 }
 
-// kernelFlocks searches proc_locks(5) for a process and an area.file.
-func kernelFlocks(pid int, file string) (locks []*Lock, _ error) {
-	text, err := os.ReadFile("/proc/locks")
-	for line := range strings.Lines(string(text)) {
-		if w := strings.Fields(line); len(w) == 8 && w[1] == "FLOCK" && w[4] == strconv.Itoa(pid) &&
-			w[5] == strings.Replace(file, " ", ":", 1) {
-			locks = append(locks, &Lock{Kind: "FLOCK", Write: w[3] == "WRITE"})
-		}
+// kernelLocks returns proc_locks(5) of this kernel, which takes milliseconds.
+func kernelLocks() (string, error) {
+	text, err := os.ReadFile("/proc/.local/locks") // in the process space
+	if err != nil {
+		text, err = os.ReadFile("/proc/locks")
 	}
-	return locks, err
+	return string(text), err
+}
+
+// locksOfOpenFiles returns the locks on an area.file that belong to open file descriptions, from proc_locks(5).
+func locksOfOpenFiles(text, file string) (locks []sys.CFSHeld) {
+	for line := range strings.Lines(text) {
+		w := strings.Fields(line)
+		if len(w) != 8 || w[1] != "FLOCK" && w[1] != "OFDLCK" || w[5] != strings.Replace(file, " ", ":", 1) {
+			continue
+		}
+		pid, _ := strconv.Atoi(w[4]) // the kernel has written it; OFDLCK has -1
+		locks = append(locks, sys.CFSHeld{CFSLock: parseLock(w).ofCFS(), PID: uint32(max(pid, 0))})
+	}
+	return locks
 }
 
 func (s *Snapshot) flocksByDescriptor(n uint32) (count int) {
@@ -110,6 +180,9 @@ func (s *Snapshot) takeMappedLock(a area, locks []*Lock) error {
 	if pid := s.otherUser(a); pid != 0 {
 		return fmt.Errorf("the file is locked, and process %d may share the lock; %w", pid, socket.ErrBusy)
 	}
+	if !a.has("ms") && s.isLockedElsewhere(a) { // s.others has not listed the descriptors of its file
+		return fmt.Errorf("the file is locked, and another process may share the lock; %w", socket.ErrBusy)
+	}
 	a.Lock, in.Watched = locks[0], true // no other file will do
 	return nil
 }
@@ -130,6 +203,7 @@ func (h holder) mayHaveLocks(onCFS bool) bool {
 		return !errors.Is(err, unix.EBADF) && !errors.Is(err, unix.ESRCH)
 	}
 	defer func() { _ = unix.Close(fd) }()
+	_, _ = unix.IoctlRetInt(fd, sys.CFSSkipFlush) // an earlier cfs daemon does not know it
 	locks, err := ManagedLocks(fd)
 	return len(locks) > 0 || err != nil && !errors.Is(err, unix.EBADF) // that is for O_PATH
 }

@@ -1,0 +1,33 @@
+package cfs_test
+
+import (
+	"testing"
+
+	"ssi/test/harness"
+)
+
+// TestReadMappingLocks: a lock that only a private or read-only mapping holds migrates, or prevents the migration.
+func TestReadMappingLocks(t *testing.T) {
+	c := harness.StartCFS(t, 2)
+	const (
+		flock    = `fcntl.flock(f, fcntl.LOCK_EX)`
+		ofd      = `fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_RDLCK, 5, 3, 0))`
+		inherit  = `os.set_inheritable(f, True); os.system("flock %d" % f)`
+		moved    = "^1\nmoved\nlocked\nstatus 0\n$"
+		refused  = "^1\nmay hold a lock\nlocked\nstatus 0\n$"
+		lockedBy = `ssi cfs who $F | grep -q 'by PID'`
+	)
+	for _, tc := range []struct{ file, before, takes, how, check, want string }{
+		{"/srv/a", "", flock, "PRIVATE", lockedBy, moved},
+		{"/srv/b", "", ofd, "PRIVATE", lockedBy, refused},
+		{"/srv/c", "", ofd, "SHARED", lockedBy, refused},
+		{"/srv/d", "", inherit, "SHARED", lockedBy, refused},
+		{"/srv/e", "exec 5<$F; flock 5;", "os.close(5)", "PRIVATE", lockedBy, moved}, // the lock is the shell's
+		{"/run/f", "", flock, "PRIVATE", "! flock -n $F true", refused},
+		{"/run/g", "exec 5<$F; flock 5;", "os.close(5)", "PRIVATE", "! flock -n $F true", moved},
+	} {
+		c.Expect(nil, evaluator+"F="+tc.file+"; echo a >$F; "+tc.before+` evaluate 'f = os.open("`+tc.file+`", 0)
+`+tc.takes+`; c.mmap(0, 4096, 1, mmap.MAP_`+tc.how+`, f, 0); os.close(f)'; ask 1
+migrate 2 $P 2>&1 | grep -o 'moved\|may hold a lock'; `+tc.check+` && echo locked; end`, tc.want)
+	}
+}
