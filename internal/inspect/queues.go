@@ -64,7 +64,8 @@ func loadQueueReader() (r *queueReader, err error) {
 		return nil, fmt.Errorf("read the kernel's types: %w", err)
 	}
 	a, r := &assembler{types: types}, &queueReader{}
-	if r.request, err = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1}); err != nil {
+	r.request, err = ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1})
+	if err != nil {
 		return nil, err
 	}
 	if r.program = a.load("task_file", a.unixQueue(r.request.FD())); a.err == nil {
@@ -173,7 +174,8 @@ func (a *assembler) unixQueue(request int) asm.Instructions {
 	}, read(skb, a.offset("unix_sock", "peer")), asm.Instructions{
 		asm.Mov.Reg(skb, asm.R0), asm.JEq.Imm(skb, 0, "skip").WithSymbol("found"),
 	}, findUrgent, asm.Instructions{
-		set(urgent), asm.Add.Imm(skb, int32(a.offset("sock", "sk_receive_queue"))), asm.Mov.Reg(asm.R0, skb), set(head),
+		set(urgent), asm.Add.Imm(skb, int32(a.offset("sock", "sk_receive_queue"))),
+		asm.Mov.Reg(asm.R0, skb), set(head),
 
 		mayLoop("next packet"),
 	}, read(skb, a.offset("sk_buff", "next")), asm.Instructions{
