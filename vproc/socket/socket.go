@@ -132,6 +132,11 @@ func (s *State) SetV6Only() {
 
 // Make makes the result of Open the socket. It sends nothing but a SYN until Start, and may be closed until then.
 func (s *State) Make(fd int) error {
+	if len(s.Unread) > 0 {
+		if err := s.refill(fd); err != nil {
+			return err
+		}
+	}
 	if err := SetOptions(fd, s.Options); err != nil {
 		return err
 	}

@@ -44,6 +44,7 @@ type State struct {
 	Bound         bool                   `protobuf:"varint,17,opt,name=bound,proto3" json:"bound,omitempty"`                             // a TCP socket that has an address, but neither listens nor connects
 	Pending       []*Pending             `protobuf:"bytes,18,rep,name=pending,proto3" json:"pending,omitempty"`                          // of a detached listener: its queue, in order
 	Unaccepted    bool                   `protobuf:"varint,19,opt,name=unaccepted,proto3" json:"unaccepted,omitempty"`                   // it is the client of a Pending connection
+	Unread        []byte                 `protobuf:"bytes,20,opt,name=unread,proto3" json:"unread,omitempty"`                            // of an ended connection
 	WriteShut     bool                   `protobuf:"varint,70,opt,name=write_shut,json=writeShut,proto3" json:"write_shut,omitempty"`    // of UDP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -210,6 +211,13 @@ func (x *State) GetUnaccepted() bool {
 		return x.Unaccepted
 	}
 	return false
+}
+
+func (x *State) GetUnread() []byte {
+	if x != nil {
+		return x.Unread
+	}
+	return nil
 }
 
 func (x *State) GetWriteShut() bool {
@@ -812,7 +820,7 @@ var File_vproc_socket_socket_proto protoreflect.FileDescriptor
 const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\n" +
 	"\x19vproc/socket/socket.proto\x12\n" +
-	"ssi.socket\"\xe7\x04\n" +
+	"ssi.socket\"\xff\x04\n" +
 	"\x05State\x12\x16\n" +
 	"\x06family\x18\x01 \x01(\x05R\x06family\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\x05R\bprotocol\x12\x14\n" +
@@ -840,7 +848,8 @@ const file_vproc_socket_socket_proto_rawDesc = "" +
 	"\apending\x18\x12 \x03(\v2\x13.ssi.socket.PendingR\apending\x12\x1e\n" +
 	"\n" +
 	"unaccepted\x18\x13 \x01(\bR\n" +
-	"unaccepted\x12\x1d\n" +
+	"unaccepted\x12\x16\n" +
+	"\x06unread\x18\x14 \x01(\fR\x06unread\x12\x1d\n" +
 	"\n" +
 	"write_shut\x18F \x01(\bR\twriteShut\"\x9c\x01\n" +
 	"\aPending\x12\x16\n" +

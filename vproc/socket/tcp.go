@@ -119,10 +119,6 @@ func (s *State) lookAtTCP(fd int) error {
 	case unix.BPF_TCP_SYN_RECV:
 		return fmt.Errorf("the socket is connecting; %w", ErrBusy)
 	case unix.BPF_TCP_CLOSE:
-		unread, _ := unix.IoctlGetInt(fd, unix.SIOCINQ)
-		if unread > 0 {
-			return fmt.Errorf("the socket is not connected, but has unread data; %w", ErrBusy)
-		}
 		local, _ := s.Names()
 		s.Ended, s.Bound = s.ReadShut, !s.ReadShut && (local.Port() != 0 || !local.Addr().Unmap().IsUnspecified())
 	default:
@@ -180,6 +176,8 @@ func (s *State) Describe(fd int) error {
 	switch {
 	case s.Listens && Waiting(fd) > len(s.Pending):
 		return errWaiting("")
+	case c == nil && !s.UDP() && !s.Listens:
+		return s.peekUnread(fd)
 	case c == nil:
 		return nil
 	}

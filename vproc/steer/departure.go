@@ -102,8 +102,10 @@ func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) 
 func (d *Departure) describe(l *leaving, fd int, f *File) ([]byte, error) {
 	if err := l.describe(fd); err != nil {
 		return nil, err
+	} else if len(l.Unread) > 0 && !d.Detach { // the target may be of a release that would lose it
+		return nil, socket.ErrUnread
 	}
-	if l.taken, f.Owner = true, uint32(l.origin(d.s).owner); l.Detached {
+	if l.taken, f.Owner = true, uint32(l.origin(d.s).owner); l.Detached || len(l.Unread) > 0 {
 		f.Detached = l.State
 	} else {
 		f.Socket = l.State

@@ -124,6 +124,41 @@ func TestPendingRefusals(t *testing.T) {
 	}
 }
 
+// A connection that has ended keeps its unread data.
+func TestEndedWithData(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n := newTwoNodes(t)
+	listener := bindSocket(t, newSocket(t, unix.AF_INET6, unix.SOCK_STREAM, 0), "[::]:80")
+	data := bytes.Repeat([]byte("0123456"), 5000)
+	var fds []int
+	for _, address := range []string{"127.0.0.1:80", "[::1]:80"} {
+		client, server := connectTo(t, listener, address)
+		write(t, server, string(data))
+		testkit.Must(t, errors.Join(unix.Shutdown(client, unix.SHUT_WR), unix.Close(server)))
+		testkit.Eventually(t, "it has ended", func() bool { return sys.Events(client, 0) == unix.POLLHUP })
+		fds = append(fds, client)
+	}
+	if err := n.refusal(fds[0]); !errors.Is(err, socket.ErrUnread) {
+		t.Errorf("outside a job: %v", err)
+	}
+	for range 2 {
+		j := n.quiet(fds...)
+		testkit.Must(t, errors.Join(j.dump(), j.restore()))
+		j.end(true)
+		fds = j.fds
+	}
+	for _, fd := range fds {
+		if err := unix.Send(fd, []byte("x"), unix.MSG_NOSIGNAL); !errors.Is(err, unix.EPIPE) {
+			t.Errorf("a write gets %v", err)
+		}
+		if got, err := io.ReadAll(os.NewFile(uintptr(fd), "")); err != nil || !bytes.Equal(got, data) {
+			t.Errorf("read %d bytes: %v", len(got), err)
+		}
+	}
+}
+
 // Listeners keep sharing their address after the program has cleared SO_REUSEPORT on one.
 func TestClearedReusePort(t *testing.T) {
 	if !testkit.OwnNetwork(t) {
