@@ -22,6 +22,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/testkit"
+	"ssi/vproc/window"
 )
 
 // cgroupOf is the name of the cgroup of a test: two processes of `make test` run tests of this package.
@@ -133,7 +134,7 @@ func testNode(log *slog.Logger) int {
 			err = exec.Command("sh", "-c", "sh -c 'sleep 0.05; exit 7' &").Run()
 		case "window": // the next PIDs are of a node
 			err = errors.Join(os.WriteFile("/proc/sys/kernel/pid_max", []byte("4194304"), 0), // of this namespace; see vproc/window
-				os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte("70000"), 0))
+				window.SetLast(70000))
 		case "late": // one that needs the role spawn when it is told to end
 			err = exec.Command("sh", "-c", `setsid sh -c 'trap "sleep 0.3; look" TERM; look() { for p in /proc/[0-9]*; do
 				case "$(tr "\\0" " " <$p/cmdline)" in "ssi spawn "|"ssi node ") echo served >>$TEST_DIR/served;; esac; done; exit; }

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 	"ssi/netboot/initramfs"
+	"ssi/vproc/window"
 )
 
 const (
@@ -81,7 +82,7 @@ func runProcessorStep(t *testing.T) {
 }
 
 func saveVector(t *testing.T, to io.Writer) {
-	testkit.Must(t, os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte("5000"), 0)) // free in the next machine
+	testkit.Must(t, window.SetLast(5000)) // free in the next machine
 	cmd := exec.Command(vector)
 	in, err := cmd.StdinPipe()
 	testkit.Must(t, err)

@@ -28,6 +28,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/testkit"
 	"ssi/vproc/place"
+	"ssi/vproc/window"
 )
 
 // The test binary is every process of two machines: PID namespaces with windows of
@@ -98,7 +99,7 @@ func newMachine(n id.Node) error {
 		return err
 	}
 	first, _ := n.Window()
-	return os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(int(first)+299)), 0)
+	return window.SetLast(int(first) + 299)
 }
 
 // cluster is what the tests in the view control.

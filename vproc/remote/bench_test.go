@@ -19,7 +19,7 @@ func BenchmarkHome(b *testing.B) {
 	testkit.Must(b, err)
 	defer func() { _ = os.RemoveAll(dir) }()
 	w := &world{t: b, dir: dir, peers: &peers{}}
-	testkit.Must(b, window(1))
+	testkit.Must(b, useWindow(1))
 	w.open()
 	defer func() { w.m.Close() }()
 	pid := w.here(Start{Args: sleeps(), UID: alice})

@@ -26,6 +26,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/vproc/window"
 )
 
 // The tests run as node 1 in a PID namespace of their own. Node 2, or each of three
@@ -35,12 +36,12 @@ const (
 	homeEnv   = "SSI_TEST_HOME"   // the node and the directory of the daemon that the process is
 )
 
-// window has the next PIDs be of node n, in a namespace that has room for them.
-func window(n id.Node) error {
+// useWindow has the next PIDs be of node n, in a namespace that has room for them.
+func useWindow(n id.Node) error {
 	first, _ := n.Window()
 	return errors.Join(
 		os.WriteFile("/proc/sys/kernel/pid_max", []byte("4194304"), 0),
-		os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte(strconv.Itoa(int(first)+300)), 0))
+		window.SetLast(int(first)+300))
 }
 
 func TestMain(m *testing.M) {
@@ -179,7 +180,7 @@ func serveHome(home string) error {
 	if _, err := fmt.Sscan(home, &h.self, &h.dir); err != nil {
 		return err
 	}
-	if err := window(h.self); err != nil {
+	if err := useWindow(h.self); err != nil {
 		return err
 	}
 	if err := h.placed.load(h.knowledge()); err != nil {
@@ -286,7 +287,7 @@ func newWorld(t testing.TB) *world {
 	testkit.Must(t, os.Chmod(dir, 0o711))
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	w := &world{t: t, dir: dir, peers: &peers{link: link{node: 2, socket: socketOf(dir, 2)}}}
-	testkit.Must(t, window(1))
+	testkit.Must(t, useWindow(1))
 	wantHome(t, 2, dir)
 	w.open()
 	t.Cleanup(func() { w.m.Close() })

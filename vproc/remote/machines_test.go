@@ -62,7 +62,7 @@ func (h *Home) Know(where map[id.PID]id.Node, _ *bool) error {
 
 // Place starts a program under a PID, which may be of another node.
 func (h *Home) Place(p Placement, _ *bool) error {
-	defer func() { _ = window(h.self) }()
+	defer func() { _ = useWindow(h.self) }()
 	for range 20 { // a thread of this program may take the number
 		if err := os.WriteFile("/proc/sys/kernel/ns_last_pid", fmt.Append(nil, p.PID-1), 0); err != nil {
 			return err

@@ -14,6 +14,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/testkit"
+	"ssi/vproc/window"
 )
 
 // Outcomes are put together as one kernel does it.
@@ -153,7 +154,7 @@ func TestGroups(t *testing.T) {
 	taken(t, out, unix.SIGUSR2)
 
 	// What is here as well is the caller's kernel's; but not what stands for others.
-	testkit.Must(t, os.WriteFile("/proc/sys/kernel/ns_last_pid", fmt.Append(nil, leader-1), 0))
+	testkit.Must(t, window.SetLast(leader-1))
 	stands := w.here(Start{Args: sleeps(), UID: alice})
 	if stands != leader {
 		t.Fatalf("PID %d, want %d", stands, leader)

@@ -1,8 +1,6 @@
 package remote
 
 import (
-	"os"
-	"strconv"
 	"sync/atomic"
 	"testing"
 
@@ -11,6 +9,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/vproc/window"
 )
 
 // What Quick decides knowing little of the caller, Handle says too, and nobody is
@@ -146,7 +145,7 @@ func TestAllowed(t *testing.T) {
 // stands starts a program here that has the PID pid of another node.
 func (w *world) stands(pid int) int {
 	w.t.Helper()
-	testkit.Must(w.t, os.WriteFile("/proc/sys/kernel/ns_last_pid", strconv.AppendInt(nil, int64(pid-1), 10), 0))
+	testkit.Must(w.t, window.SetLast(pid-1))
 	if got := w.here(Start{Args: sleeps()}); got != pid {
 		w.t.Fatalf("PID %d, want %d", got, pid)
 	}

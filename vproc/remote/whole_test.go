@@ -281,9 +281,9 @@ func BenchmarkKill(b *testing.B) {
 	src, program := filepath.Join(w.dir, "killer.c"), filepath.Join(w.dir, "killer")
 	testkit.Must(b, os.WriteFile(src, []byte(killer), 0o600))
 	compile(b, program, src)
-	testkit.Must(b, window(2))
+	testkit.Must(b, useWindow(2))
 	pid := w.here(Start{Args: sleeps()})
-	testkit.Must(b, window(1))
+	testkit.Must(b, useWindow(1))
 	cmd, begin := w.startGate([]string{program, fmt.Sprint(pid), "5000"})
 	var out strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, os.Stderr

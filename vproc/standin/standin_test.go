@@ -22,6 +22,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/vproc/trampoline"
+	"ssi/vproc/window"
 )
 
 // The tests run as PID 1 of a PID namespace of their own, where PIDs are as large as
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 		if err := errors.Join(
 			unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount("proc", "/proc", "proc", 0, ""),
 			os.WriteFile("/proc/sys/kernel/pid_max", []byte("4194304"), 0),
-			os.WriteFile("/proc/sys/kernel/ns_last_pid", []byte("65836"), 0), // node 2
+			window.SetLast(65836), // node 2
 		); err != nil {
 			fmt.Fprintln(os.Stderr, "PID namespace:", err)
 			os.Exit(1)

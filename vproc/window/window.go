@@ -51,6 +51,7 @@ const (
 	rate    = 35_000
 	minPoll = 20 * time.Millisecond
 	maxPoll = 250 * time.Millisecond
+	lastPID = "/proc/sys/kernel/ns_last_pid"
 	tries   = 10 // rewinds in one look, while others give out PIDs
 )
 
@@ -105,7 +106,7 @@ func (w *Watcher) open() (err error) {
 	if _, err := w.raise(); err != nil {
 		return err
 	}
-	if w.file, err = os.OpenFile("/proc/sys/kernel/ns_last_pid", os.O_RDWR, 0); err != nil {
+	if w.file, err = os.OpenFile(lastPID, os.O_RDWR, 0); err != nil {
 		return fmt.Errorf("%w (the kernel needs CONFIG_CHECKPOINT_RESTORE)", err)
 	}
 	w.stop, w.stopping, err = os.Pipe()
@@ -138,20 +139,29 @@ func (w *Watcher) begin() error {
 			to = w.end - bootFirst + rand.Int64N(bootSpread)
 			w.booting.Store(true)
 		}
-		return w.setLast(to)
+		return setLast(w.file, to)
 	}
 	return nil
 }
 
+// SetLast makes the kernel continue after a PID, in a namespace that has no Watcher.
+func SetLast(pid int) error {
+	file, err := os.OpenFile(lastPID, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(setLast(file, int64(pid)), file.Close())
+}
+
 // setLast makes the kernel continue after the PID to. The kernel stores ns_last_pid without pidmap_lock
 // (pid_ns_ctl_handler in kernel/pid_namespace.c), so an allocation that is in progress can undo the write.
-func (w *Watcher) setLast(to int64) error {
+func setLast(file *os.File, to int64) error {
 	for range tries {
-		if _, err := w.file.WriteAt(strconv.AppendInt(nil, to, 10), 0); err != nil {
+		if _, err := file.WriteAt(strconv.AppendInt(nil, to, 10), 0); err != nil {
 			return err
 		}
 		sys.AwaitPIDAllocations()
-		if last, err := number(w.file); err != nil || last >= to && last < to+spread {
+		if last, err := number(file); err != nil || last >= to && last < to+spread {
 			return err
 		}
 	}
@@ -164,7 +174,7 @@ func (w *Watcher) Open() {
 	if !w.booting.Swap(false) {
 		return
 	}
-	if err := w.setLast(w.first + reserved + rand.Int64N(spread)); err != nil {
+	if err := setLast(w.file, w.first+reserved+rand.Int64N(spread)); err != nil {
 		w.log.Warn("cannot set the next PID", "op", "window", "err", err)
 	}
 }
@@ -238,7 +248,7 @@ func (w *Watcher) look() (int64, error) {
 		if !rewind {
 			return last, limit
 		}
-		if err := w.setLast(to); err != nil {
+		if err := setLast(w.file, to); err != nil {
 			return w.end, err
 		}
 	}
