@@ -125,7 +125,7 @@ func TestMachinesRollingReboot(t *testing.T) {
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
 	const round = "PAUSE=3 ssi onnode 2 sh /srv/round.sh "
 	m.Must(m.First, "install -d -o nobody /srv/w; "+round+"start")
-	m.WaitOutput(m.First, harness.SlowPoll+"echo is $("+round+"ready)", "is ready")
+	m.WaitOutput(m.First, harness.SlowPoll+round+"ready", "all work")
 	m.Must(m.First, round+"list >/srv/before")
 	m.Must(m.First, `printf '[cvip]\naddress = ["`+roundVIP+`"]\n' >>/etc/ssi/ssi.toml; ssi reload; ssi port add 8080`)
 	m.WaitOutput(m.First, "ssi cluster -v", "by direct routing")

@@ -1,7 +1,7 @@
 # round.sh runs ordinary programs with their default settings in /srv/w, as the user nobody.
 #
 #	start    starts them, and those of /srv/jobs. Each does some work, and then sleeps for $PAUSE seconds
-#	ready    prints "ready" once all of them work
+#	ready    prints "all work" once they do
 #	list     lists the processes and the shared memory that last until "finish"
 #	finish   tells them to write their results to *.out and to exit
 #	results  prints the results and the errors
@@ -101,11 +101,14 @@ start)
 	job onnode nohup ssi onnode 3 sh -c ': >onnode.ready; until test -e go; do sleep $PAUSE; done; echo right'
 	;;
 ready)
-	test "$(echo *.ready)" = "clocks.ready java.ready node.ready onnode.ready pool.ready"
-	test "$(pgrep -c -r T -u 65534)" = 1
+	state="$(echo *.ready), $(pgrep -c -r T -u 65534) stopped" || true
+	if [ "$state" != "clocks.ready java.ready node.ready onnode.ready pool.ready, 1 stopped" ]; then
+		echo "only $state" $(grep -H . *.out) >&2
+		exit 1
+	fi
 	before=$(transactions)
 	until [ "$(transactions)" -gt "$before" ]; do sleep "$PAUSE"; done
-	echo ready
+	echo all work
 	;;
 list)
 	ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E ' (tmux.*|bash|make|xz|awk|python3|sort|vim|java|goserver|nginx|node|pgbench)$'
