@@ -30,10 +30,11 @@ const (
 type Inspector struct {
 	descriptors, holders, mappings, mappedFiles, ports int
 
-	mu     sync.Mutex // guards the content of filter, aio and queues
+	mu     sync.Mutex // guards the content of filter, aio, queues and events
 	filter *ebpf.Map
 	aio    *os.File     // the program of AIOContexts; nil until it is needed
 	queues *queueReader // likewise
+	events eventReader  // likewise
 }
 
 // Load loads the programs, which takes some tens of milliseconds. The caller must close the result.
@@ -68,6 +69,7 @@ func (in *Inspector) Close() {
 		}
 		_, _ = in.filter.Close(), in.aio.Close()
 		in.queues.close()
+		in.events.close()
 	}
 }
 
@@ -136,10 +138,15 @@ func mayLoop(label string) asm.Instruction {
 
 // write writes the record. of is the type of the program's arguments.
 func (a *assembler) write(of string) asm.Instructions {
+	return a.writeStack(of, -recordSize, recordSize)
+}
+
+// writeStack writes a part of the stack.
+func (a *assembler) writeStack(of string, at, size int32) asm.Instructions {
 	return asm.Instructions{
 		a.member(asm.R1, arguments, of, "meta", asm.DWord),
 		a.member(asm.R1, asm.R1, "bpf_iter_meta", "seq", asm.DWord),
-		asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, -recordSize), asm.Mov.Imm(asm.R3, recordSize),
+		asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, at), asm.Mov.Imm(asm.R3, size),
 		asm.FnSeqWrite.Call(),
 	}
 }

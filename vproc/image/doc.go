@@ -29,6 +29,7 @@
 //	locks.go        locks on CFS files
 //	mappedlocks.go  locks that mappings hold
 //	fileleases.go   leases of F_SETLEASE
+//	inotify*.go     watches of inotify(7), and their unread events
 //	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
 //	unlinked.go     CFS files that have lost their names
 //	directory.go    the working directory, and removed directories

@@ -24,7 +24,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Inode is a regular file or a directory.
+// Inode is a regular file, a directory, or another file that is watched.
 type Inode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -283,6 +283,7 @@ type File struct {
 	Special       *Inode                 `protobuf:"bytes,78,opt,name=special,proto3" json:"special,omitempty"`               // see special.go
 	Renumbered    []uint64               `protobuf:"varint,79,rep,packed,name=renumbered,proto3" json:"renumbered,omitempty"` // from version 5 on: see epoll.go
 	Lease         *Lease                 `protobuf:"bytes,90,opt,name=lease,proto3" json:"lease,omitempty"`                   // from version 5 on: see fileleases.go
+	Events        []*Event               `protobuf:"bytes,91,rep,name=events,proto3" json:"events,omitempty"`                 // from version 5 on: see inotifyevents.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -450,6 +451,82 @@ func (x *File) GetLease() *Lease {
 	return nil
 }
 
+func (x *File) GetEvents() []*Event {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+// Event is an unread struct inotify_event.
+type Event struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Watch         int32                  `protobuf:"varint,1,opt,name=watch,proto3" json:"watch,omitempty"`
+	Mask          uint32                 `protobuf:"varint,2,opt,name=mask,proto3" json:"mask,omitempty"`
+	Cookie        uint32                 `protobuf:"varint,3,opt,name=cookie,proto3" json:"cookie,omitempty"`
+	Name          []byte                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Event) Reset() {
+	*x = Event{}
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Event) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Event) ProtoMessage() {}
+
+func (x *Event) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Event.ProtoReflect.Descriptor instead.
+func (*Event) Descriptor() ([]byte, []int) {
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Event) GetWatch() int32 {
+	if x != nil {
+		return x.Watch
+	}
+	return 0
+}
+
+func (x *Event) GetMask() uint32 {
+	if x != nil {
+		return x.Mask
+	}
+	return 0
+}
+
+func (x *Event) GetCookie() uint32 {
+	if x != nil {
+		return x.Cookie
+	}
+	return 0
+}
+
+func (x *Event) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
 // Lease is one of F_SETLEASE.
 type Lease struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -462,7 +539,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -474,7 +551,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -487,7 +564,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Lease) GetWrite() bool {
@@ -523,7 +600,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -535,7 +612,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[3]
+	mi := &file_vproc_image_files_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -548,7 +625,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Owner) GetKind() int32 {
@@ -583,7 +660,7 @@ type Parcel struct {
 
 func (x *Parcel) Reset() {
 	*x = Parcel{}
-	mi := &file_vproc_image_files_proto_msgTypes[4]
+	mi := &file_vproc_image_files_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +672,7 @@ func (x *Parcel) String() string {
 func (*Parcel) ProtoMessage() {}
 
 func (x *Parcel) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[4]
+	mi := &file_vproc_image_files_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +685,7 @@ func (x *Parcel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parcel.ProtoReflect.Descriptor instead.
 func (*Parcel) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Parcel) GetPiece() uint32 {
@@ -639,7 +716,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_vproc_image_files_proto_msgTypes[5]
+	mi := &file_vproc_image_files_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +728,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[5]
+	mi := &file_vproc_image_files_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +741,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Lock) GetKind() string {
@@ -741,7 +818,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
 	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
 	"\x06shared\x18H \x01(\bR\x06shared\x12\x1b\n" +
-	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xa0\x05\n" +
+	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xca\x05\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -764,10 +841,16 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
 	"renumbered\x18O \x03(\x04R\n" +
 	"renumbered\x12&\n" +
-	"\x05lease\x18Z \x01(\v2\x10.ssi.image.LeaseR\x05lease\x1a>\n" +
+	"\x05lease\x18Z \x01(\v2\x10.ssi.image.LeaseR\x05lease\x12(\n" +
+	"\x06events\x18[ \x03(\v2\x10.ssi.image.EventR\x06events\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"W\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"]\n" +
+	"\x05Event\x12\x14\n" +
+	"\x05watch\x18\x01 \x01(\x05R\x05watch\x12\x12\n" +
+	"\x04mask\x18\x02 \x01(\rR\x04mask\x12\x16\n" +
+	"\x06cookie\x18\x03 \x01(\rR\x06cookie\x12\x12\n" +
+	"\x04name\x18\x04 \x01(\fR\x04name\"W\n" +
 	"\x05Lease\x12\x14\n" +
 	"\x05write\x18\x01 \x01(\bR\x05write\x12 \n" +
 	"\vdowngrading\x18\x02 \x01(\bR\vdowngrading\x12\x16\n" +
@@ -799,30 +882,32 @@ func file_vproc_image_files_proto_rawDescGZIP() []byte {
 	return file_vproc_image_files_proto_rawDescData
 }
 
-var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_vproc_image_files_proto_goTypes = []any{
 	(*Inode)(nil),         // 0: ssi.image.Inode
 	(*File)(nil),          // 1: ssi.image.File
-	(*Lease)(nil),         // 2: ssi.image.Lease
-	(*Owner)(nil),         // 3: ssi.image.Owner
-	(*Parcel)(nil),        // 4: ssi.image.Parcel
-	(*Lock)(nil),          // 5: ssi.image.Lock
-	nil,                   // 6: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 7: ssi.socket.Option
+	(*Event)(nil),         // 2: ssi.image.Event
+	(*Lease)(nil),         // 3: ssi.image.Lease
+	(*Owner)(nil),         // 4: ssi.image.Owner
+	(*Parcel)(nil),        // 5: ssi.image.Parcel
+	(*Lock)(nil),          // 6: ssi.image.Lock
+	nil,                   // 7: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 8: ssi.socket.Option
 }
 var file_vproc_image_files_proto_depIdxs = []int32{
-	6, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	5, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
-	7, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
-	4, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
-	3, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
+	7, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
+	6, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
+	8, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
+	5, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
+	4, // 4: ssi.image.File.owner:type_name -> ssi.image.Owner
 	0, // 5: ssi.image.File.special:type_name -> ssi.image.Inode
-	2, // 6: ssi.image.File.lease:type_name -> ssi.image.Lease
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	3, // 6: ssi.image.File.lease:type_name -> ssi.image.Lease
+	2, // 7: ssi.image.File.events:type_name -> ssi.image.Event
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_files_proto_init() }
@@ -836,7 +921,7 @@ func file_vproc_image_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_files_proto_rawDesc), len(file_vproc_image_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

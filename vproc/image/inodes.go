@@ -71,6 +71,9 @@ func (known fileSystems) inodeOf(fd int, name string) (*Inode, error) {
 
 func (in *Inode) regular() bool { return in.Mode&unix.S_IFMT == unix.S_IFREG }
 
+// isSymlink is true only for a link that is watched with IN_DONT_FOLLOW.
+func (in *Inode) isSymlink() bool { return in.Mode&unix.S_IFMT == unix.S_IFLNK }
+
 func (in *Inode) sameAccess(other *Inode) bool {
 	return in.Mode == other.Mode && in.User == other.User && in.Group == other.Group
 }
@@ -238,6 +241,9 @@ func (r *Restorer) find(in *Inode) (int, error) {
 		return -1, unix.ENOENT
 	}
 	fd, err := r.look(in.Path)
+	if in.isSymlink() {
+		fd, err = r.findSpecial(in, 0)
+	}
 	if err != nil {
 		return -1, err
 	}

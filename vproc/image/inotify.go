@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -16,15 +17,18 @@ import (
 
 // Values of an inotify are the number, the mask and the Inode of each watch.
 //
-// Events cannot be put into an inotify queue, so a process migrates only with an empty one. To lose or repeat no
-// event, the watches of both nodes overlap: the target drains the events that CFS still holds and sets its watches,
-// and then the source checks once more that it has had none (CheckWatches).
+// For its unread events, see inotifyevents.go. To lose or repeat no later event, the watches of both nodes overlap:
+// the target drains the events that CFS still holds and sets its watches, and then the source checks once more that
+// it has had none (CheckWatches).
 
 // watchedFiles is the part of a Snapshot that CheckWatches needs.
 type watchedFiles struct {
-	inotifies  []int             // descriptors of this process
+	inotifies  []heldInotify
 	watchedCFS map[uint64]string // the path of a watched file on each CFS device
 }
+
+// heldInotify is a descriptor of this process, and the bytes of the events that were described.
+type heldInotify struct{ fd, size int }
 
 const (
 	kindInotify = "inotify"
@@ -37,7 +41,7 @@ var errNoPath = errors.New("the file has no path")
 func isInotify(f *openFile) bool { return f.link == "anon_inode:inotify" }
 
 func describeInotify(s *Snapshot, f *openFile) error {
-	if err := checkNoEvents(f.own); err != nil {
+	if err := sharedWith(s.others.sharer(f)); err != nil {
 		return err
 	}
 	for line := range strings.Lines(string(f.info)) {
@@ -62,23 +66,19 @@ func describeInotify(s *Snapshot, f *openFile) error {
 			return fmt.Errorf("the file system does not identify the file of watch %d: %w", number, err)
 		}
 		f.Values = append(f.Values, number, mask, uint64(n))
-		if device := s.Inodes[n-1].Device; s.cfs[device] {
-			s.watchedCFS[device] = s.links[n-1]
+		if in := s.Inodes[n-1]; s.cfs[in.Device] && in.isSymlink() {
+			s.watchedCFS[in.Device] = filepath.Dir(s.links[n-1])
+		} else if s.cfs[in.Device] {
+			s.watchedCFS[in.Device] = s.links[n-1]
 		}
 	}
 	own, err := unix.FcntlInt(uintptr(f.own), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	s.held, s.inotifies = append(s.held, own), append(s.inotifies, own)
-	return sharedWith(s.others.sharer(f))
-}
-
-func checkNoEvents(inotify int) error {
-	if n, err := unix.IoctlGetInt(inotify, unix.TIOCINQ); err != nil || n > 0 {
-		return cmp.Or(err, fmt.Errorf("there are unread events; %w", socket.ErrBusy))
-	}
-	return nil
+	err = s.takeEvents(f)
+	s.held, s.inotifies = append(s.held, own), append(s.inotifies, heldInotify{own, sizeOfEvents(f.Events)})
+	return err
 }
 
 // flushEvents reads sys.CFSFlushEvents. Other file systems, and the cfs daemon of release e6d5524d, do nothing.
@@ -91,16 +91,16 @@ func flushEvents(path string) error {
 }
 
 // CheckWatches has CFS deliver the pending events of the watched files, and fails with socket.ErrBusy if the process
-// has an unread event. A migration must call it again when the target is ready.
+// has got an event since its queue was described. A migration must call it again when the target is ready.
 func (s *Snapshot) CheckWatches() error {
 	for _, path := range s.watchedCFS {
 		if err := flushEvents(path); err != nil {
 			return fmt.Errorf("wait for its inotify events: %w; %w", err, socket.ErrBusy)
 		}
 	}
-	for _, fd := range s.inotifies {
-		if err := checkNoEvents(fd); err != nil {
-			return fmt.Errorf("a file that it watches with inotify has changed: %w", err)
+	for _, in := range s.inotifies {
+		if size, err := unix.IoctlGetInt(in.fd, unix.TIOCINQ); err != nil || size != in.size {
+			return fmt.Errorf("a file that it watches with inotify has changed: %w", cmp.Or(err, errUnreadEvents))
 		}
 	}
 	return nil
@@ -140,7 +140,7 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	}
 	path := s.path("root" + string(in.Path))
 	var st unix.Stat_t
-	if unix.Stat(path, &st) != nil || st.Dev != in.Device || st.Ino != in.Number {
+	if unix.Lstat(path, &st) != nil || st.Dev != in.Device || st.Ino != in.Number {
 		return 0, errNoPath
 	}
 	key := [2]uint64{in.Device, in.Number}
@@ -191,7 +191,6 @@ func (r *Restorer) startWatches() error {
 }
 
 func reopenInotify(r *Restorer, f *File) (int, error) {
-	const setNext = 0x40044900 // INOTIFY_IOC_SETNEXTWD
 	if fd, started := r.inotifies[f]; started {
 		return fd, nil
 	}
@@ -211,11 +210,14 @@ func reopenInotify(r *Restorer, f *File) (int, error) {
 		return err
 	}
 	fd, err := r.keep(unix.InotifyInit1(unix.IN_CLOEXEC))
-	if err = cmp.Or(err, flush()); err != nil { // the process has seen the earlier changes
+	if err == nil && len(f.Events) > 0 {
+		err = r.restoreEvents(f, fd)
+	}
+	if err = cmp.Or(err, flush()); err != nil { // the process has the events of the earlier changes
 		return -1, err
 	}
 	for w := range slices.Chunk(f.Values, 3) {
-		if err := unix.IoctlSetInt(fd, setNext, int(w[0])); err != nil {
+		if err := unix.IoctlSetInt(fd, setNextWatch, int(w[0])); err != nil {
 			return -1, err
 		}
 		if _, err := unix.InotifyAddWatch(fd, ownLink(r.found[w[2]-1]), uint32(w[1])); err != nil {
@@ -223,5 +225,29 @@ func reopenInotify(r *Restorer, f *File) (int, error) {
 		}
 	}
 	r.inotifies[f] = fd
-	return fd, flush() // the source must learn of this node's changes until now
+	// The source must learn of this node's changes until now.
+	return fd, cmp.Or(unix.IoctlSetInt(fd, setNextWatch, int(f.spareWatch())), flush())
+}
+
+// spareWatch returns a number above those of the watches and events of an inotify.
+func (f *File) spareWatch() int32 {
+	highest := int32(0)
+	for w := range slices.Chunk(f.Values, 3) {
+		highest = max(highest, int32(w[0]))
+	}
+	for _, e := range f.Events {
+		highest = max(highest, e.Watch)
+	}
+	return highest + 1
+}
+
+func (r *Restorer) restoreEvents(f *File, inotify int) error {
+	root, err := r.emptyFileSystem()
+	if err == nil {
+		err = queueEvents(inotify, root, f.Events, f.spareWatch())
+	}
+	if err != nil {
+		return fmt.Errorf("restore its unread events: %w", err)
+	}
+	return nil
 }
