@@ -35,6 +35,17 @@ func (s *State) peekUnread(fd int) error {
 	return nil
 }
 
+// Concluded returns s, or an ended socket if only the FINs of its connection remain to be repeated. Without a peer,
+// they would be answered with a reset.
+func (s *State) Concluded() *State {
+	c := s.Connection
+	if !s.PeerClosed || !c.GetWriteShut() || len(c.Written) > 0 {
+		return s
+	}
+	return &State{Family: s.Family, Protocol: s.Protocol, Local: s.Local, Options: s.Options, Ended: true,
+		ReadShut: true, Unread: c.Received}
+}
+
 // refill gives a new socket the Unread data. It must not have its options yet.
 func (s *State) refill(fd int) error {
 	host := netip.AddrFrom4([4]byte{127, 0, 0, 1})

@@ -106,7 +106,7 @@ func (d *Departure) describe(l *leaving, fd int, f *File) ([]byte, error) {
 		return nil, socket.ErrUnread
 	}
 	if l.taken, f.Owner = true, uint32(l.origin(d.s).owner); l.Detached || len(l.Unread) > 0 {
-		f.Detached = l.State
+		f.Detached = l.Concluded()
 	} else {
 		f.Socket = l.State
 	}

@@ -41,21 +41,24 @@ func (l *leaving) checkDetached() error {
 		return fmt.Errorf("the socket has unread datagrams; %w", socket.ErrBusy)
 	case l.Connecting && !l.flow.Local.addr().IsLoopback(): // the target cannot send its SYN yet
 		return fmt.Errorf("%s is connecting; %w", l.flow, socket.ErrBusy)
-	case l.Connection != nil && l.flow.peerOnOwner() && socket.ReceivedFin(l.fd):
-		peer, err := peerInode(l.flow)
-		l.PeerClosed = peer == 0
+	case l.Connection != nil && l.flow.peerOnOwner() && l.ReadShut:
+		// A restored socket has not received the FIN of its predecessor, but the peer knows that it has arrived.
+		received := socket.ReceivedFin(l.fd)
+		peer, err := peerOf(l.flow)
+		l.PeerClosed = peer.inode == 0 &&
+			(received || slices.Contains([]uint8{0, unix.BPF_TCP_FIN_WAIT2, unix.BPF_TCP_TIME_WAIT}, peer.state))
 		return err
 	}
 	return nil
 }
 
-// peerInode returns the inode of the other end of a loopback connection, or 0 if no process has that open.
-func peerInode(f flow) (uint64, error) {
+// peerOf returns the other end of a loopback connection, or the zero value.
+func peerOf(f flow) (entry, error) {
 	all, err := ownSockets(unix.IPPROTO_TCP)
 	if i := slices.IndexFunc(all, func(e entry) bool { return e.flow == f.reversed() }); i >= 0 {
-		return all[i].inode, err
+		return all[i], err
 	}
-	return 0, err
+	return entry{}, err
 }
 
 // ownSockets lists the sockets in the node's own network namespace.
@@ -73,7 +76,7 @@ func (l *leaving) checkPeer(group map[flow]*leaving) error {
 	if l.PeerClosed || group[peer] != nil && group[peer].Detached {
 		return nil
 	}
-	if inode, err := peerInode(l.flow); err == nil && inode == 0 {
+	if other, err := peerOf(l.flow); err == nil && other.inode == 0 {
 		return fmt.Errorf("the other end of %s is being accepted or closed; %w", l.flow, socket.ErrBusy)
 	}
 	return fmt.Errorf("the other end of %s stays: %w", l.flow, errNeedsSource)

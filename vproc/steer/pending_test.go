@@ -159,6 +159,39 @@ func TestEndedWithData(t *testing.T) {
 	}
 }
 
+// A restored connection has only been shut down where the old one had got a FIN. It must still migrate again.
+func TestClosedPeerAgain(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n := newTwoNodes(t)
+	listener := bindSocket(t, newSocket(t, unix.AF_INET, unix.SOCK_STREAM, 0), "127.0.0.1:80")
+	var fds []int
+	for range 2 {
+		client, server := connectTo(t, listener, "127.0.0.1:80")
+		write(t, client, "last")
+		testkit.Must(t, unix.Shutdown(client, unix.SHUT_WR))
+		testkit.Eventually(t, "the FIN has arrived", func() bool { return socket.ReceivedFin(server) })
+		fds = append(fds, server, client)
+	}
+	migrate := func(old ...int) []int {
+		j := n.quiet(old...)
+		testkit.Must(t, j.dump())
+		enterTarget(t)
+		testkit.Must(t, j.restore())
+		j.end(true)
+		n = newTwoNodes(t)
+		return j.fds
+	}
+	fds = migrate(fds...)
+	testkit.Must(t, errors.Join(unix.Close(fds[1]), unix.Shutdown(fds[2], unix.SHUT_WR)))
+	expectRead(t, fds[3], "")
+	for _, fd := range migrate(migrate(fds[0], fds[2])...) {
+		expectRead(t, fd, "last")
+		expectRead(t, fd, "")
+	}
+}
+
 // Listeners keep sharing their address after the program has cleared SO_REUSEPORT on one.
 func TestClearedReusePort(t *testing.T) {
 	if !testkit.OwnNetwork(t) {
