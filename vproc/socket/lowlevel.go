@@ -121,12 +121,16 @@ func (l *LowLevel) Make(who sys.Identity) (int, error) {
 		_ = unix.Close(fd)
 		return -1, err
 	}
-	for range maxDiscarded { // these have come before its filter and its name
+	discardInput(fd) // it has come before the filter and the name
+	return fd, nil
+}
+
+func discardInput(fd int) {
+	for range maxDiscarded {
 		if _, _, err := unix.Recvfrom(fd, nil, unix.MSG_DONTWAIT); err != nil {
-			break
+			return
 		}
 	}
-	return fd, nil
 }
 
 func (l *LowLevel) socketCall() sys.Call {
