@@ -51,7 +51,7 @@ func (m *Maker) become(p *standin, s *proc.Spec, family Family, files []*os.File
 	if !family.Job { // on its home node, a member may already have received signals
 		sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
 	}
-	pauses := family.Inherits && p.template != nil
+	pauses := family.Inherits && p.template != nil || p.sharesTable
 	if pauses {
 		sh.order(0, unix.SYS_PPOLL) // never returns without descriptors, a timeout or a signal handler
 	}
@@ -121,6 +121,9 @@ func (m *Maker) semop(p *standin) sys.Semop {
 // prepare gives p all of s but the program. files become its descriptors from firstFD to programFD.
 func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File) error {
 	sh := m.sheet()
+	if p.sharesTable {
+		sh.resetTable(p.pid)
+	}
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, 1<<32-1, 0)
 	needed := []int{sh.order(sys.Needed, unix.SYS_PIDFD_OPEN, uint64(os.Getpid()))}
 	for _, f := range files {
@@ -144,8 +147,7 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File) error {
 	m.limits(sh, s)
 	for sig := range 64 {
 		if s.Ignored>>sig&1 != 0 {
-			ignore := binary.NativeEndian.AppendUint64(nil, 1) // SIG_IGN, and nothing else
-			sh.order(0, unix.SYS_RT_SIGACTION, uint64(sig+1), sh.put(append(ignore, make([]byte, 24)...)), 0, 8)
+			sh.setAction(unix.Signal(sig+1), ignoreSignal)
 		}
 	}
 	// A shared root may have been mounted over the placeholder's. Unlike chroot(2), this asks no file system.

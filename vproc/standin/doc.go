@@ -24,8 +24,8 @@
 // If the session already has surrogates or real processes on this node, one of its surrogates creates the first
 // placeholder (graft.go).
 //
-// A job that this node adopts is built from placeholders as a whole (job.go). Maker.ReserveID holds an ID that an
-// adopted process uses on another node.
+// A job that this node adopts is built from placeholders as a whole (job*.go). Maker.ReserveID holds an ID that
+// an adopted process uses on another node.
 //
 // Processes that share pages since fork(2) are made from placeholders that have inherited these pages (template.go).
 //

@@ -21,9 +21,12 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	if err != nil {
 		return err
 	}
+	b := &jobBuilder{Maker: m, tasks: map[int32]*standin{}, terminals: map[int32]*Terminal{}}
+	if b.inherits, err = planTables(members, steps); err != nil {
+		return err
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	b := &jobBuilder{Maker: m, tasks: map[int32]*standin{}, terminals: map[int32]*Terminal{}}
 	for _, member := range members {
 		b.terminals[member.PID] = member.Terminal
 	}
@@ -44,6 +47,9 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	for _, member := range members {
 		s := b.tasks[member.PID]
 		s.member, s.mirror, s.parent = true, member.Parent != 1, member.Parent
+		if len(b.inherits) > 0 {
+			err = errors.Join(err, b.settleTable(member))
+		}
 		if t := member.Terminal; t != nil && slices.ContainsFunc(members,
 			func(other Member) bool { return other.Group == t.Foreground }) {
 			err = errors.Join(err, m.foreground(s, t.Foreground))
@@ -68,6 +74,7 @@ type jobBuilder struct {
 	*Maker
 	tasks     map[int32]*standin  // by their PIDs in the plan
 	terminals map[int32]*Terminal // by session
+	inherits  map[int32]bool      // see planTables
 }
 
 // start creates the seed, outside the cgroup of the guests.
@@ -105,6 +112,10 @@ func (b *jobBuilder) do(s step) (err error) {
 		}
 	case joinGroup:
 		err = b.join(by, wish{group: b.tasks[s.pid].pid})
+	case startReaping:
+		err = b.setSubreaper(by, 1)
+	case stopReaping:
+		err = b.setSubreaper(by, 0)
 	case exit:
 		b.end(by)
 		b.awaitEnd(by.pid) // its parent must reap it while that is a placeholder
@@ -112,16 +123,23 @@ func (b *jobBuilder) do(s step) (err error) {
 	return err
 }
 
+func (b *jobBuilder) setSubreaper(s *standin, is uint64) error {
+	return b.callAll(s, []sys.Call{{Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_CHILD_SUBREAPER, is}}})
+}
+
 func (b *jobBuilder) fork(by *standin, s step) (*standin, error) {
+	w := wish{group: by.group, session: by.session, parent: by.pid}
+	if b.inherits[s.pid] {
+		w.flags = unix.CLONE_FILES
+	}
 	switch {
 	case s.pid < 0 && s.do == forkSibling:
-		return b.forkHelper(by, unix.CLONE_PARENT, 0)
+		return b.forkHelper(by, w.flags|unix.CLONE_PARENT, 0)
 	case s.pid < 0:
-		return b.forkHelper(by, 0, unix.SIGCHLD)
+		return b.forkHelper(by, w.flags, unix.SIGCHLD)
 	case b.living(s.pid) != nil:
 		return nil, fmt.Errorf("process %d: %w", s.pid, unix.EEXIST)
 	}
-	w := wish{group: by.group, session: by.session, parent: by.pid}
 	if s.do == forkSibling {
 		w.parent = 1
 	}

@@ -9,6 +9,7 @@ import (
 // be below -32767, stands for a new one with any ID.
 type Member struct {
 	PID, Parent, Group, Session int32
+	Table                       int32     // the same for the members that share a descriptor table, otherwise 0
 	Terminal                    *Terminal // only for the leader of a session
 	Template                    *Template // the same for all members; may be nil
 }
@@ -23,11 +24,13 @@ type Terminal struct {
 type action int
 
 const (
-	forkChild   action = iota // by creates pid as its child
-	forkSibling               // by, a child of init, creates pid as another one
-	newSession                // by calls setsid(2), and takes the session's terminal
-	joinGroup                 // by moves itself to the process group pid
-	exit                      // by, a helper, exits; init adopts its children
+	forkChild    action = iota // by creates pid as its child
+	forkSibling                // by, a child of init, creates pid as another one
+	newSession                 // by calls setsid(2), and takes the session's terminal
+	joinGroup                  // by moves itself to the process group pid
+	exit                       // by, a helper, exits; init or the nearest subreaper adopts its children
+	startReaping               // by becomes a subreaper
+	stopReaping                // by ceases to be one
 )
 
 // step is one action in building a job. A negative PID stands for a helper that may have any PID.
@@ -44,16 +47,41 @@ const seed = -1
 // A process can enter a session only by being forked in it, and a group only while that has a member. Helpers stand in
 // for the leaders that have exited.
 type planner struct {
-	members []Member
-	steps   []step
-	created map[int32]bool
-	helpers []int32 // exit at the end
+	members  []Member
+	byPID    map[int32]Member
+	children map[int32][]Member // by parent
+	steps    []step
+	created  map[int32]bool
+	helpers  []int32 // exit at the end
 }
 
 // planJob returns the steps for a job, or an error if its processes cannot be related that way.
 func planJob(members []Member) ([]step, error) {
-	p := &planner{members: members, created: map[int32]bool{}, helpers: []int32{seed}}
-	for _, m := range p.children(1) {
+	p := newPlanner(members)
+	if stray := p.planTree(); stray != 0 {
+		if p = newPlanner(members); !p.planLineages() {
+			return nil, fmt.Errorf("process %d is in a session that cannot be created below its parent", stray)
+		}
+	}
+	p.planGroups()
+	for _, helper := range slices.Backward(p.helpers) {
+		p.add(exit, helper, 0)
+	}
+	return p.steps, nil
+}
+
+func newPlanner(members []Member) *planner {
+	p := &planner{members: members, byPID: map[int32]Member{}, children: map[int32][]Member{},
+		created: map[int32]bool{}, helpers: []int32{seed}}
+	for _, m := range members {
+		p.byPID[m.PID], p.children[m.Parent] = m, append(p.children[m.Parent], m)
+	}
+	return p
+}
+
+// planTree has each member fork its children. It returns a member that cannot be created that way, or 0.
+func (p *planner) planTree() (stray int32) {
+	for _, m := range p.children[1] {
 		switch session := p.birthSession(m); {
 		case session == 0:
 			p.add(forkSibling, seed, m.PID)
@@ -67,14 +95,10 @@ func planJob(members []Member) ([]step, error) {
 			p.build(m, session)
 		} // the leader creates the others
 	}
-	if i := slices.IndexFunc(members, func(m Member) bool { return !p.created[m.PID] }); i >= 0 {
-		return nil, fmt.Errorf("process %d is in a session in which its parent has never been", members[i].PID)
+	if i := slices.IndexFunc(p.members, func(m Member) bool { return !p.created[m.PID] }); i >= 0 {
+		return p.members[i].PID
 	}
-	p.planGroups()
-	for _, helper := range slices.Backward(p.helpers) {
-		p.add(exit, helper, 0)
-	}
-	return p.steps, nil
+	return 0
 }
 
 func (p *planner) add(do action, by, pid int32) {
@@ -90,11 +114,16 @@ func (p *planner) addHelper(do action, by, pid int32) {
 }
 
 func (p *planner) has(pid int32) bool {
-	return slices.ContainsFunc(p.members, func(m Member) bool { return m.PID == pid })
+	_, is := p.byPID[pid]
+	return is
 }
 
-func (p *planner) children(parent int32) []Member {
-	return slices.DeleteFunc(slices.Clone(p.members), func(m Member) bool { return m.Parent != parent })
+// forkOrphan plans a child of a new helper of by, and returns that helper.
+func (p *planner) forkOrphan(by, pid int32) (helper int32) {
+	helper = seed - 1 - int32(len(p.steps))
+	p.add(forkChild, by, helper)
+	p.add(forkChild, helper, pid)
+	return helper
 }
 
 // birthSession returns the session in which a member must be created, or 0 if any will do.
@@ -102,7 +131,7 @@ func (p *planner) birthSession(m Member) int32 {
 	if m.Session != m.PID {
 		return m.Session
 	}
-	for _, child := range p.children(m.PID) {
+	for _, child := range p.children[m.PID] {
 		if session := p.birthSession(child); session != 0 && session != m.PID {
 			return session // it forked that child before setsid(2)
 		}
@@ -118,12 +147,9 @@ func (p *planner) build(m Member, session int32) {
 	}
 	p.add(newSession, m.PID, 0)
 	p.forkChildren(m, m.PID)
-	for _, orphan := range p.children(1) {
+	for _, orphan := range p.children[1] {
 		if p.birthSession(orphan) == m.PID {
-			helper := seed - int32(len(p.steps))
-			p.add(forkChild, m.PID, helper)
-			p.add(forkChild, helper, orphan.PID)
-			p.add(exit, helper, 0)
+			p.add(exit, p.forkOrphan(m.PID, orphan.PID), 0)
 			p.build(orphan, m.PID)
 		}
 	}
@@ -131,7 +157,7 @@ func (p *planner) build(m Member, session int32) {
 
 // forkChildren plans the remaining children that a member can create while it is in a session.
 func (p *planner) forkChildren(m Member, session int32) {
-	for _, child := range p.children(m.PID) {
+	for _, child := range p.children[m.PID] {
 		if needs := p.birthSession(child); !p.created[child.PID] && (needs == 0 || needs == session) {
 			p.add(forkChild, m.PID, child.PID)
 			p.build(child, session)

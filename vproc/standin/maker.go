@@ -79,6 +79,7 @@ type standin struct {
 	mirror                      bool      // see Family
 	successor                   bool      // of the leader of its session: see succeed
 	member                      bool      // see CreateJob
+	sharesTable                 bool      // with other members; see planTables
 	reserved                    bool      // see Reserve
 	template                    *Template // the one in its memory, or nil
 }

@@ -110,7 +110,10 @@ func (m *Maker) name(r *standin) error {
 }
 
 // wish is where a stand-in is to stand; parent 1: below PID 1.
-type wish struct{ group, session, parent int32 }
+type wish struct {
+	group, session, parent int32
+	flags                  uint64 // for clone(2)
+}
 
 // ensureLeader finds or makes the stand-in that leads a session, or finds its successor.
 func (m *Maker) ensureLeader(session int32) (*standin, error) {
@@ -250,7 +253,7 @@ const (
 func (m *Maker) clone(by *standin, pid int32, flags uint64, exit unix.Signal,
 	w wish) (e, placed unix.Errno, err error) {
 	sh := m.sheet()
-	clone := sys.CloneArgs(flags, exit, sh.put(int32Bytes(pid)), 1)
+	clone := sys.CloneArgs(flags|w.flags, exit, sh.put(int32Bytes(pid)), 1)
 	made := sh.order(sys.Forks|sys.Needed, unix.SYS_CLONE3, sh.put(clone), uint64(len(clone)))
 	move := made
 	switch {

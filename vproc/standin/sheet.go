@@ -76,6 +76,14 @@ func (s *sheet) call(c sys.Call) int {
 	return s.add(o)
 }
 
+// The handlers for setAction.
+const defaultAction, ignoreSignal = 0, 1
+
+// setAction adds a call that sets the handler of a signal, without flags.
+func (s *sheet) setAction(sig unix.Signal, handler uint64) {
+	s.order(0, unix.SYS_RT_SIGACTION, uint64(sig), s.put(append(uint64Bytes(handler), make([]byte, 24)...)), 0, 8)
+}
+
 func (s *sheet) add(o sys.Order) int {
 	if len(s.orders) == sys.MaxOrders {
 		s.full = true
