@@ -8,6 +8,8 @@
 //
 // Seize stops threads outside of the vDSO's functions if it can, so that the process can change kernels (vdso.go).
 //
+// A process without a vDSO gets the instructions in the padding after its own code (padding.go).
+//
 // Occupy is the alternative for a process that is about to be replaced by another. An occupied process may lose
 // all its memory, and dies with its tracer.
 //

@@ -30,7 +30,8 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 	}
 	parent := t.p
 	p := &Process{PID: int(pid), Stopped: parent.Stopped, heard: map[int]unix.WaitStatus{}, code: parent.code,
-		covered: parent.covered, scratch: parent.scratch, room: parent.room, vdsoCopy: parent.vdsoCopy}
+		covered: parent.covered, scratch: parent.scratch, room: parent.room, vdsoCopy: parent.vdsoCopy,
+		padding: parent.padding}
 	if ws, early := parent.heard[p.PID]; early {
 		p.heard[p.PID] = ws
 	}

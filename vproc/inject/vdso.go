@@ -58,7 +58,7 @@ func (p *Process) followLink(link []byte) uint64 {
 // would be more exact, but would kill the process with SIGTRAP if the tracer died.
 func (p *Process) leaveVdso(ctx context.Context, deadline time.Time) (ran bool, err error) {
 	start, end, _ := p.area("[vdso]")
-	inside := func(ip uint64) bool { return start <= ip && ip < end-detourRoom }
+	inside := func(ip uint64) bool { return start <= ip && ip+detourRoom < end }
 	var late []*Thread
 	for _, t := range p.Threads {
 		// The program must not see the result of a system call: it may be an answer of the gate; see Seize.
