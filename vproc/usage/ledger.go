@@ -84,6 +84,9 @@ func (e *entry) settle() {
 	})
 }
 
+// settleEvery spares a parent of many children a look at each of them for each new one.
+const settleEvery = 64
+
 // note takes the news of a child, and reports whether that is any.
 func (e *entry) note(c child) bool {
 	i := slices.IndexFunc(e.below, func(was child) bool { return was.Of == c.Of })
@@ -93,7 +96,9 @@ func (e *entry) note(c child) bool {
 	if i >= 0 {
 		e.below = slices.Delete(e.below, i, i+1)
 	}
-	e.settle()
+	if n := len(e.below); n < settleEvery || n%settleEvery == 0 {
+		e.settle()
+	}
 	e.below = append(e.below, c)
 	return true
 }
