@@ -22,8 +22,8 @@ type SurveyParams struct {
 	Drained  bool `json:"drained,omitempty"`  // the node has been drained; wait until it knows that
 }
 
-// MaxJobSize is the maximum number of processes in one migration.
-const MaxJobSize = 128
+// MaxJobSize is the maximum number of processes of a job that can migrate or be saved.
+const MaxJobSize = 1024
 
 // Survey lists what would end with a node, other than its services.
 type Survey struct {

@@ -30,7 +30,8 @@
 //	mappedlocks.go  locks that mappings hold
 //	fileleases.go   leases of F_SETLEASE
 //	inotify*.go     watches of inotify(7), and their unread events
-//	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go, keyrings.go and tables.go
+//	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go and keyrings.go
+//	tables.go       descriptor tables that processes share; threadtables.go has those of single threads
 //	unlinked.go     CFS files that have lost their names
 //	directory.go    the working directory, and removed directories
 //	kernelfiles.go  files of /proc and /sys, and descriptors of namespaces

@@ -127,6 +127,7 @@ type Process struct {
 	Origin           uint32                 `protobuf:"varint,110,opt,name=origin,proto3" json:"origin,omitempty"`                                            // only in a job: see origin.go
 	DirectoryNumber  uint64                 `protobuf:"varint,91,opt,name=directory_number,json=directoryNumber,proto3" json:"directory_number,omitempty"`    // the inode number of its working directory, if that is on CFS
 	EndedDirectory   bool                   `protobuf:"varint,92,opt,name=ended_directory,json=endedDirectory,proto3" json:"ended_directory,omitempty"`       // from version 5 on: its working directory is in /proc, and that process has exited
+	Padding          uint64                 `protobuf:"varint,120,opt,name=padding,proto3" json:"padding,omitempty"`                                          // from version 5 on: see inject.Process.Padding
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -511,6 +512,13 @@ func (x *Process) GetEndedDirectory() bool {
 	return false
 }
 
+func (x *Process) GetPadding() uint64 {
+	if x != nil {
+		return x.Padding
+	}
+	return 0
+}
+
 // Template is memory from which the tasks for the members of a set are forked.
 type Template struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -649,6 +657,7 @@ type Child struct {
 	Session       int32                  `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
 	Status        *uint32                `protobuf:"varint,4,opt,name=status,proto3,oneof" json:"status,omitempty"` // of wait(2), if it has ended
 	Parent        int32                  `protobuf:"varint,5,opt,name=parent,proto3" json:"parent,omitempty"`       // only in Process.job; 1 if that is not a member
+	Table         int32                  `protobuf:"varint,6,opt,name=table,proto3" json:"table,omitempty"`         // only in Process.job: the same for the members that share a descriptor table, otherwise 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +723,13 @@ func (x *Child) GetStatus() uint32 {
 func (x *Child) GetParent() int32 {
 	if x != nil {
 		return x.Parent
+	}
+	return 0
+}
+
+func (x *Child) GetTable() int32 {
+	if x != nil {
+		return x.Table
 	}
 	return 0
 }
@@ -1098,6 +1114,8 @@ type Thread struct {
 	Policy        *Policy                `protobuf:"bytes,21,opt,name=policy,proto3" json:"policy,omitempty"`                                                                          // from version 5 on, as the following
 	Modes         map[string]int64       `protobuf:"bytes,22,rep,name=modes,proto3" json:"modes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // see modes.go
 	Credentials   *Credentials           `protobuf:"bytes,23,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                // unless they are those of Process
+	Table         *ThreadTable           `protobuf:"bytes,24,opt,name=table,proto3" json:"table,omitempty"`                                                                            // from version 5 on, as the following: see threadtables.go
+	Directory     *ThreadDirectory       `protobuf:"bytes,25,opt,name=directory,proto3" json:"directory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1293,6 +1311,118 @@ func (x *Thread) GetCredentials() *Credentials {
 	return nil
 }
 
+func (x *Thread) GetTable() *ThreadTable {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
+func (x *Thread) GetDirectory() *ThreadDirectory {
+	if x != nil {
+		return x.Directory
+	}
+	return nil
+}
+
+// ThreadTable is the descriptor table of a thread that has its own.
+type ThreadTable struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Descriptors   map[int32]bool         `protobuf:"bytes,1,rep,name=descriptors,proto3" json:"descriptors,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // those of the main thread that it has too; true: close-on-exec
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ThreadTable) Reset() {
+	*x = ThreadTable{}
+	mi := &file_vproc_image_image_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ThreadTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ThreadTable) ProtoMessage() {}
+
+func (x *ThreadTable) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ThreadTable.ProtoReflect.Descriptor instead.
+func (*ThreadTable) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ThreadTable) GetDescriptors() map[int32]bool {
+	if x != nil {
+		return x.Descriptors
+	}
+	return nil
+}
+
+// ThreadDirectory is the working directory and umask of a thread that has its own.
+type ThreadDirectory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // empty if it is that of the main thread
+	Umask         uint32                 `protobuf:"varint,2,opt,name=umask,proto3" json:"umask,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ThreadDirectory) Reset() {
+	*x = ThreadDirectory{}
+	mi := &file_vproc_image_image_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ThreadDirectory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ThreadDirectory) ProtoMessage() {}
+
+func (x *ThreadDirectory) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ThreadDirectory.ProtoReflect.Descriptor instead.
+func (*ThreadDirectory) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ThreadDirectory) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *ThreadDirectory) GetUmask() uint32 {
+	if x != nil {
+		return x.Umask
+	}
+	return 0
+}
+
 type Credentials struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Users         []uint64               `protobuf:"varint,1,rep,packed,name=users,proto3" json:"users,omitempty"`   // real, effective, saved, of the file system
@@ -1308,7 +1438,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1450,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1463,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -1412,7 +1542,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1554,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1567,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -1585,7 +1715,7 @@ type AioRing struct {
 
 func (x *AioRing) Reset() {
 	*x = AioRing{}
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1727,7 @@ func (x *AioRing) String() string {
 func (*AioRing) ProtoMessage() {}
 
 func (x *AioRing) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1740,7 @@ func (x *AioRing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AioRing.ProtoReflect.Descriptor instead.
 func (*AioRing) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AioRing) GetCapacity() uint32 {
@@ -1647,7 +1777,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[12]
+	mi := &file_vproc_image_image_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1789,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[12]
+	mi := &file_vproc_image_image_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1802,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{12}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1707,7 +1837,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xaf\x10\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xc9\x10\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1763,7 +1893,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05typed\x18o \x01(\v2\x0e.ssi.image.PtyR\x05typed\x12\x16\n" +
 	"\x06origin\x18n \x01(\rR\x06origin\x12)\n" +
 	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x12'\n" +
-	"\x0fended_directory\x18\\ \x01(\bR\x0eendedDirectory\x1a:\n" +
+	"\x0fended_directory\x18\\ \x01(\bR\x0eendedDirectory\x12\x18\n" +
+	"\apadding\x18x \x01(\x04R\apadding\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1788,13 +1919,14 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06inodes\x18\x05 \x03(\v2\x10.ssi.image.InodeR\x06inodes\"2\n" +
 	"\x06Policy\x12\x12\n" +
 	"\x04mode\x18\x01 \x01(\rR\x04mode\x12\x14\n" +
-	"\x05nodes\x18\x02 \x01(\fR\x05nodes\"\x89\x01\n" +
+	"\x05nodes\x18\x02 \x01(\fR\x05nodes\"\x9f\x01\n" +
 	"\x05Child\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
 	"\asession\x18\x03 \x01(\x05R\asession\x12\x1b\n" +
 	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01\x12\x16\n" +
-	"\x06parent\x18\x05 \x01(\x05R\x06parentB\t\n" +
+	"\x06parent\x18\x05 \x01(\x05R\x06parent\x12\x14\n" +
+	"\x05table\x18\x06 \x01(\x05R\x05tableB\t\n" +
 	"\a_status\"\xe2\x02\n" +
 	"\x03Pty\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x12\n" +
@@ -1830,7 +1962,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eXsaveComponent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\rR\x04size\"\xdc\x06\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\xc4\a\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1864,14 +1996,24 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\ain_vdso\x18\x14 \x01(\bR\x06inVdso\x12)\n" +
 	"\x06policy\x18\x15 \x01(\v2\x11.ssi.image.PolicyR\x06policy\x122\n" +
 	"\x05modes\x18\x16 \x03(\v2\x1c.ssi.image.Thread.ModesEntryR\x05modes\x128\n" +
-	"\vcredentials\x18\x17 \x01(\v2\x16.ssi.image.CredentialsR\vcredentials\x1a;\n" +
+	"\vcredentials\x18\x17 \x01(\v2\x16.ssi.image.CredentialsR\vcredentials\x12,\n" +
+	"\x05table\x18\x18 \x01(\v2\x16.ssi.image.ThreadTableR\x05table\x128\n" +
+	"\tdirectory\x18\x19 \x01(\v2\x1a.ssi.image.ThreadDirectoryR\tdirectory\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a8\n" +
 	"\n" +
 	"ModesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xcf\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x98\x01\n" +
+	"\vThreadTable\x12I\n" +
+	"\vdescriptors\x18\x01 \x03(\v2'.ssi.image.ThreadTable.DescriptorsEntryR\vdescriptors\x1a>\n" +
+	"\x10DescriptorsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\";\n" +
+	"\x0fThreadDirectory\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x14\n" +
+	"\x05umask\x18\x02 \x01(\rR\x05umask\"\xcf\x01\n" +
 	"\vCredentials\x12\x14\n" +
 	"\x05users\x18\x01 \x03(\x04R\x05users\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12 \n" +
@@ -1932,68 +2074,74 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 }
 
 var file_vproc_image_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_vproc_image_image_proto_goTypes = []any{
-	(Keyring)(0),           // 0: ssi.image.Keyring
-	(*Process)(nil),        // 1: ssi.image.Process
-	(*Template)(nil),       // 2: ssi.image.Template
-	(*Policy)(nil),         // 3: ssi.image.Policy
-	(*Child)(nil),          // 4: ssi.image.Child
-	(*Pty)(nil),            // 5: ssi.image.Pty
-	(*Machine)(nil),        // 6: ssi.image.Machine
-	(*XsaveLayout)(nil),    // 7: ssi.image.XsaveLayout
-	(*XsaveComponent)(nil), // 8: ssi.image.XsaveComponent
-	(*Thread)(nil),         // 9: ssi.image.Thread
-	(*Credentials)(nil),    // 10: ssi.image.Credentials
-	(*Area)(nil),           // 11: ssi.image.Area
-	(*AioRing)(nil),        // 12: ssi.image.AioRing
-	(*Timer)(nil),          // 13: ssi.image.Timer
-	nil,                    // 14: ssi.image.Process.ActionsEntry
-	nil,                    // 15: ssi.image.Process.TunablesEntry
-	nil,                    // 16: ssi.image.Process.SettingsEntry
-	nil,                    // 17: ssi.image.Process.ControlsEntry
-	nil,                    // 18: ssi.image.Process.HugePagesEntry
-	nil,                    // 19: ssi.image.Thread.SettingsEntry
-	nil,                    // 20: ssi.image.Thread.ModesEntry
-	(*Inode)(nil),          // 21: ssi.image.Inode
-	(*File)(nil),           // 22: ssi.image.File
-	(*Lock)(nil),           // 23: ssi.image.Lock
+	(Keyring)(0),            // 0: ssi.image.Keyring
+	(*Process)(nil),         // 1: ssi.image.Process
+	(*Template)(nil),        // 2: ssi.image.Template
+	(*Policy)(nil),          // 3: ssi.image.Policy
+	(*Child)(nil),           // 4: ssi.image.Child
+	(*Pty)(nil),             // 5: ssi.image.Pty
+	(*Machine)(nil),         // 6: ssi.image.Machine
+	(*XsaveLayout)(nil),     // 7: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil),  // 8: ssi.image.XsaveComponent
+	(*Thread)(nil),          // 9: ssi.image.Thread
+	(*ThreadTable)(nil),     // 10: ssi.image.ThreadTable
+	(*ThreadDirectory)(nil), // 11: ssi.image.ThreadDirectory
+	(*Credentials)(nil),     // 12: ssi.image.Credentials
+	(*Area)(nil),            // 13: ssi.image.Area
+	(*AioRing)(nil),         // 14: ssi.image.AioRing
+	(*Timer)(nil),           // 15: ssi.image.Timer
+	nil,                     // 16: ssi.image.Process.ActionsEntry
+	nil,                     // 17: ssi.image.Process.TunablesEntry
+	nil,                     // 18: ssi.image.Process.SettingsEntry
+	nil,                     // 19: ssi.image.Process.ControlsEntry
+	nil,                     // 20: ssi.image.Process.HugePagesEntry
+	nil,                     // 21: ssi.image.Thread.SettingsEntry
+	nil,                     // 22: ssi.image.Thread.ModesEntry
+	nil,                     // 23: ssi.image.ThreadTable.DescriptorsEntry
+	(*Inode)(nil),           // 24: ssi.image.Inode
+	(*File)(nil),            // 25: ssi.image.File
+	(*Lock)(nil),            // 26: ssi.image.Lock
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	6,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
 	9,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	10, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	11, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	21, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	22, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	14, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	13, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	15, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	16, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	12, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	13, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	24, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	25, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	16, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	15, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	17, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	18, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	4,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	17, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	18, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	19, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	20, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
 	4,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
 	5,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
 	2,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
 	5,  // 17: ssi.image.Process.typed:type_name -> ssi.image.Pty
-	11, // 18: ssi.image.Template.areas:type_name -> ssi.image.Area
-	21, // 19: ssi.image.Template.inodes:type_name -> ssi.image.Inode
+	13, // 18: ssi.image.Template.areas:type_name -> ssi.image.Area
+	24, // 19: ssi.image.Template.inodes:type_name -> ssi.image.Inode
 	7,  // 20: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
 	8,  // 21: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	19, // 22: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	21, // 22: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
 	3,  // 23: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	20, // 24: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	10, // 25: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
-	23, // 26: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	3,  // 27: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	12, // 28: ssi.image.Area.aio:type_name -> ssi.image.AioRing
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	22, // 24: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	12, // 25: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
+	10, // 26: ssi.image.Thread.table:type_name -> ssi.image.ThreadTable
+	11, // 27: ssi.image.Thread.directory:type_name -> ssi.image.ThreadDirectory
+	23, // 28: ssi.image.ThreadTable.descriptors:type_name -> ssi.image.ThreadTable.DescriptorsEntry
+	26, // 29: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	3,  // 30: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	14, // 31: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -2004,14 +2152,14 @@ func file_vproc_image_image_proto_init() {
 	file_vproc_image_files_proto_init()
 	file_vproc_image_image_proto_msgTypes[0].OneofWrappers = []any{}
 	file_vproc_image_image_proto_msgTypes[3].OneofWrappers = []any{}
-	file_vproc_image_image_proto_msgTypes[10].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   20,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

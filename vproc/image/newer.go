@@ -7,9 +7,9 @@ import "slices"
 func (p *Process) hasNewerState() bool {
 	return p.VdsoCopy != 0 || p.usesKeys() || p.FutureLocks != 0 || p.EndedDirectory ||
 		slices.ContainsFunc(p.Inodes, func(in *Inode) bool { return len(in.Removed) > 0 || in.Shared }) ||
-		slices.ContainsFunc(p.Threads, func(t *Thread) bool {
-			return t.Policy != nil || len(t.Modes) > 0 || t.Credentials != nil
-		}) ||
+		p.Padding != 0 || slices.ContainsFunc(p.Threads, func(t *Thread) bool {
+		return t.Policy != nil || len(t.Modes) > 0 || t.Credentials != nil || t.hasOwnTables()
+	}) ||
 		slices.ContainsFunc(p.Areas, func(a *Area) bool {
 			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil || a.isAIO()
 		}) ||

@@ -89,7 +89,9 @@ func (r *Restorer) sealSettings() error {
 		}
 	}
 	b := all.Of(r.p.Main())
-	b.Call("PR_SET_DUMPABLE", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, r.Settings[unix.PR_SET_DUMPABLE]&1)
+	if !r.SharesTable() {
+		b.Call("PR_SET_DUMPABLE", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, r.Settings[unix.PR_SET_DUMPABLE]&1)
+	}
 	putSettings(b, r.Settings, true)
 	return r.p.RunAll(all)
 }

@@ -30,8 +30,11 @@ type Set struct {
 	name    []byte
 	node    id.Node // where the members run
 	members []*inject.Process
-	files   []*commonFile        // of all members; nil: not looked at yet
-	inodes  map[[2]uint64]uint32 // those that are unlinked and described, by device and inode
+	pids    map[int]bool             // of members
+	files   []*commonFile            // of all members; nil: not looked at yet
+	byLink  map[string][]*commonFile // the same, in the order of kcmp(2)
+	sharers map[int]error            // see checkTables; nil: not looked at yet
+	inodes  map[[2]uint64]uint32     // those that are unlinked and described, by device and inode
 	others  *others
 	shares  bool
 
@@ -51,13 +54,17 @@ type commonFile struct {
 	holder
 	link   string
 	of     *inject.Process
+	index  uint32 // in Set.files
 	number uint32 // 0: nobody has described it for this one
 }
 
 // NewSet makes one whose processes are described in this order. Their streams have its name.
 func NewSet(name []byte, node id.Node, members []*inject.Process) *Set {
 	s := &Set{name: name, node: node, members: members, inodes: map[[2]uint64]uint32{}, fifos: map[[2]uint64]bool{}}
-	s.others = &others{but: s.Has}
+	s.others, s.pids = &others{but: s.Has}, map[int]bool{}
+	for _, p := range members {
+		s.pids[p.PID] = true
+	}
 	return s
 }
 
@@ -70,22 +77,33 @@ func (s *Set) othersOf(pid int) *others {
 }
 
 // Has reports whether a process is a member.
-func (s *Set) Has(pid int) bool {
-	return s != nil && slices.ContainsFunc(s.members, func(p *inject.Process) bool { return p.PID == pid })
-}
+func (s *Set) Has(pid int) bool { return s != nil && s.pids[pid] }
 
 // Shares reports whether those that were described have anything in common.
 func (s *Set) Shares() bool { return s != nil && s.shares }
 
 func (s *Set) findFiles() {
+	s.byLink = map[string][]*commonFile{}
 	for _, p := range s.members {
 		fds, _ := proc.Numbers(pathOf(p.PID, "fd")) // else it was killed
 		for _, fd := range fds {
-			f := &commonFile{holder: holder{p.PID, fd}, of: p}
+			f := &commonFile{holder: holder{p.PID, fd}, of: p, index: uint32(len(s.files))}
 			f.link, _ = os.Readlink(f.path())
-			s.files = append(s.files, f)
+			s.files, s.byLink[f.link] = append(s.files, f), append(s.byLink[f.link], f)
 		}
 	}
+	for _, files := range s.byLink {
+		slices.SortStableFunc(files, func(a, b *commonFile) int { return a.compare(b.holder) })
+	}
+}
+
+// compare orders the open file descriptions of two descriptors. One of a process that was killed equals none.
+func (f *commonFile) compare(h holder) int {
+	order, err := sys.Compare(f.pid, h.pid, sys.KcmpFile, f.fd, h.fd)
+	if err != nil {
+		return -1
+	}
+	return order
 }
 
 // joinSet finds out what of its files the process has in common with the others. It adds those of later ones that are
@@ -104,13 +122,14 @@ func (s *Snapshot) joinSet() error {
 	if err := s.findWeb(); err != nil {
 		return fmt.Errorf("list the job's sockets: %w", err)
 	}
+	sharesTable := s.tableID(s.p.PID) != 0
 	for i := 0; i < len(s.open); i++ {
 		// Processes see each other's O_NONBLOCK on a terminal.
 		f := s.open[i]
 		if s.isJobStream(f) { // each member gets the same file of the caller
 			continue
 		}
-		if (f.shareable() || s.InJob() && strings.HasPrefix(f.link, "/dev/pts/")) && !set.share(f) {
+		if (f.shareable() || sharesTable || s.InJob() && strings.HasPrefix(f.link, "/dev/pts/")) && !set.share(f) {
 			if err := s.borrowEnds(f); err != nil {
 				return fmt.Errorf("%s: %w", f, err)
 			}
@@ -121,20 +140,22 @@ func (s *Snapshot) joinSet() error {
 
 // share numbers a file that others have, too, and reports whether one of these has described it.
 func (s *Set) share(f *openFile) (described bool) {
-	var same []*commonFile
-	for _, o := range s.files {
-		if o.link == f.link && o.same(f.holder) {
-			same = append(same, o)
-		}
-	}
-	if !slices.ContainsFunc(same, func(o *commonFile) bool { return o.pid != f.pid || o.number != 0 }) {
+	files := s.byLink[f.link]
+	first, found := slices.BinarySearchFunc(files, f.holder, (*commonFile).compare)
+	if !found {
 		return false
-	}
-	if s.shares, f.Common = true, same[0].number; f.Common != 0 {
+	} else if f.Common = files[first].number; f.Common != 0 {
 		f.Kind = kindCommon
 		return true
 	}
-	f.Common = uint32(slices.Index(s.files, same[0]) + 1)
+	same := files[first:]
+	if end := slices.IndexFunc(same, func(o *commonFile) bool { return !o.same(f.holder) }); end >= 0 {
+		same = same[:end]
+	}
+	if !slices.ContainsFunc(same, func(o *commonFile) bool { return o.pid != f.pid }) {
+		return false
+	}
+	s.shares, f.Common = true, same[0].index+1
 	for _, o := range same {
 		o.number = f.Common
 	}
@@ -162,8 +183,9 @@ func (s *Snapshot) borrowEnds(f *openFile) error {
 	if len(s.others.holders(f.link, f.inode))+len(s.others.holders(other, inode)) > 0 {
 		return nil
 	}
-	for _, o := range s.set.files {
-		if o.link != other || o.pid == s.p.PID || o.number != 0 {
+	ends := s.set.byLink[other]
+	for i, o := range ends {
+		if o.pid == s.p.PID || o.number != 0 || i > 0 && ends[i-1].same(o.holder) { // each description once
 			continue
 		}
 		if err := s.borrow(o); err != nil {

@@ -75,16 +75,24 @@ func (s *Snapshot) takeVdsoPositions() error {
 	for i, t := range s.Threads {
 		t.VdsoCode, t.InVdso = s.codeBefore(t, s.host.vdso), s.p.Threads[i].InVdso
 	}
-	if s.VdsoCopy = s.p.VdsoCopy(); s.VdsoCopy == 0 {
+	if s.VdsoCopy, s.Padding = s.p.VdsoCopy(), s.p.Padding(); s.VdsoCopy == 0 && s.Padding == 0 {
 		s.VdsoText = s.host.vdso
 	}
 	return nil
 }
 
+// codeRoom returns the end of the vDSO or of the padding that replaces it, or 0 if the image is damaged.
+func (p *Process) codeRoom() uint64 {
+	if vdso := p.vdsoArea(); vdso != nil {
+		return vdso.End
+	}
+	return p.Padding
+}
+
 // checkVdso fails unless the process can use the vDSO of this machine, and adapts the description to it.
 func (r *Restorer) checkVdso() error {
 	here := r.host.machine
-	if bytes.Equal(here.Vdso, r.Machine.Vdso) {
+	if bytes.Equal(here.Vdso, r.Machine.Vdso) || r.Padding != 0 && !slices.ContainsFunc(r.Areas, (*Area).ofKernel) {
 		return nil
 	}
 	if len(here.VdsoId) == 0 || !bytes.Equal(here.VdsoId, r.Machine.VdsoId) {

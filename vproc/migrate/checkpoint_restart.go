@@ -186,6 +186,9 @@ func (r *restarter) restoreFrom(in *image.Reader) error {
 			cmd.Abandon(p, dump.Members)
 			return err
 		}
+		if dump.StaysHidden() {
+			image.SetDumpable(p)
+		}
 		_ = p.Release() // fails only if the process was killed
 		return nil
 	}); err != nil {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
@@ -99,7 +100,7 @@ func (s *saver) attempt() error {
 
 // freeze stops the members until there are no new ones, and returns the job.
 func (s *saver) freeze() ([]*image.Child, error) {
-	for tried := 0; tried < 4*maxGroupSize; {
+	for tried := 0; tried < 4*api.MaxJobSize; {
 		tree, err := s.findTree()
 		if err != nil {
 			return nil, err

@@ -117,11 +117,14 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.MigrateProcess,
 	addresses []netip.Addr) (all []api.Migration, err error) {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
-	if len(pids) > maxGroupSize {
-		return nil, errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
-			maxGroupSize)
+	limit := maxGroupSize
+	if in.Job = in.Job || slices.ContainsFunc(pids, co.isAdopted); in.Job {
+		limit = api.MaxJobSize
 	}
-	in.Job = in.Job || slices.ContainsFunc(pids, co.isAdopted)
+	if len(pids) > limit {
+		return nil, errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
+			limit)
+	}
 	var g group
 	for _, pid := range pids {
 		m := &source{order: order{MigrateProcess: in, By: by, NoPrecopy: true, Addresses: addresses}}

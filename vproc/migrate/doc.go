@@ -45,5 +45,6 @@
 // The Lock in each configuration belongs to the daemon, and is never held while calling Host. The other locks are leaf
 // locks.
 //
-// A node runs at most maxMigrations outgoing migrations at a time, each of up to maxGroupSize processes.
+// A node runs at most maxMigrations outgoing migrations at a time, each of up to maxGroupSize processes, or
+// api.MaxJobSize for a job.
 package migrate

@@ -19,8 +19,9 @@ import (
 // and none is committed until the target has restored all. Shared resources remain shared (image.Set).
 type group []*source
 
-// maxGroupSize is the maximum number of processes in one migration.
-const maxGroupSize = api.MaxJobSize
+// maxGroupSize is the maximum number of processes in a migration other than of a job. Each of them then needs a stream
+// between the node daemons.
+const maxGroupSize = 128
 
 func (g group) has(pid int32) bool {
 	return slices.ContainsFunc(g, func(m *source) bool { return int32(m.PID) == pid })
@@ -29,7 +30,7 @@ func (g group) has(pid int32) bool {
 // sort puts the group in restore order: parents before children, and processes that return home last.
 func (g group) sort() {
 	for _, m := range g {
-		for pid := int32(m.PID); pid > 0 && len(m.lineage) < maxGroupSize; {
+		for pid := int32(m.PID); pid > 0 && len(m.lineage) < api.MaxJobSize; {
 			own, _ := proc.RelativesOf(pid)
 			m.lineage, pid = append(m.lineage, pid), own.Parent
 		}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
@@ -106,7 +107,7 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 		if c.Status != nil || j.all.has(c.Pid) {
 			continue
 		}
-		if len(j.all) == 4*maxGroupSize {
+		if len(j.all) == 4*api.MaxJobSize {
 			return nil, fmt.Errorf("its processes come and go too quickly; %w", socket.ErrBusy)
 		}
 		m := j.newSource(c)

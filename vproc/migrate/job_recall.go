@@ -71,6 +71,8 @@ func (g group) checkRecall() error {
 	for _, m := range g {
 		if len(m.snapshot.Ptys) > 0 {
 			return errors.New("it has its own pseudoterminals, and a caller on another node")
+		} else if m.snapshot.SharesTable() {
+			return errors.New("its processes share a descriptor table, and it has a caller on another node")
 		} else if m.snapshot.TakesSegments() {
 			return errors.New("it has a System V segment of this node attached, and a caller on another node")
 		} else if readsStream(m.snapshot.Process) && !readsStream(root.snapshot.Process) {

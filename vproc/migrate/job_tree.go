@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/vproc/image"
@@ -57,9 +58,10 @@ func treeOf(all map[int32]proc.Relatives, members []int32,
 		}
 		tree = append(tree, c)
 	}
-	if len(tree) > maxGroupSize {
-		return nil, fmt.Errorf("the job has %d processes; the limit is %d", len(tree), maxGroupSize)
+	if len(tree) > api.MaxJobSize {
+		return nil, fmt.Errorf("the job has %d processes; the limit is %d", len(tree), api.MaxJobSize)
 	}
+	image.FindSharedTables(tree)
 	return tree, nil
 }
 

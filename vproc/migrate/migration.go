@@ -242,6 +242,9 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	if slices.ContainsFunc(r.Files, func(f *image.File) bool { return f.Common != 0 }) {
 		t.awaitTurn() // a shared socket works only after the member that has restored it has started it
 	}
+	if r.StaysHidden() {
+		image.SetDumpable(p)
+	}
 	t.awaitInput(r.Process)
 	t.engine.resumeIPC(p, r.Notifications())
 	return nil
@@ -354,9 +357,15 @@ func (t *target) reportReady() {
 // firstQueryPause precedes the first CommitQuery for a member of a job whose stream is lost.
 const firstQueryPause = 50 * time.Millisecond
 
+// memberTime is how long the source may plausibly take for each member of a job.
+const memberTime = 100 * time.Millisecond
+
+// groupTime is how much later the commit may come because the process is a member of a job.
+func (t *target) groupTime() time.Duration { return time.Duration(len(t.dump.GetJob())) * memberTime }
+
 // awaitDecision returns nil when the source has committed. A timeout never decides this.
 func (t *target) awaitDecision() error {
-	for pause, cutOff := protocol.QueryInterval, t.cutOff; ; {
+	for pause, cutOff := protocol.QueryInterval+t.groupTime(), t.cutOff; ; {
 		select {
 		case <-cutOff: // a job has no surrogate that would connect, and requests for it are waiting
 			pause, cutOff = firstQueryPause, nil

@@ -23,6 +23,7 @@ import (
 type storedTarget struct {
 	Query         CommitQuery
 	Job           bool           // the process is a member of a job
+	Hidden        bool           // see image.Process.StaysHidden
 	Set           []byte         // see image.Process
 	Members       []int32        // see image.Process
 	Notifications [][]byte       // see image.Process
@@ -45,7 +46,7 @@ func (t *target) beginRecord(dump *image.Process) bool {
 	t.record = t.engine.shelf.NewRecord()
 	t.stored = storedMigration{Process: protocol.Session{Caller: t.pid, Inode: inode},
 		Target: &storedTarget{Query: t.query, Job: t.dump != nil, Set: dump.Set, Members: dump.Members,
-			Notifications: dump.Notifications()}}
+			Notifications: dump.Notifications(), Hidden: dump.StaysHidden()}}
 	return true
 }
 
@@ -177,6 +178,9 @@ func (t *target) complete(m *interrupted) error {
 				return
 			}
 			t.noteSealed(p)
+		}
+		if parked && m.Target.Hidden {
+			image.SetDumpable(p)
 		}
 		if parked {
 			m.Target.Account.Book(p.PID)

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/vproc/postcopy"
 	"ssi/vproc/rexec/protocol"
@@ -54,5 +55,6 @@ const (
 	flagRecalled             // see protocol.Request.Recalled
 )
 
-// dumpTimeout is how long the target waits while the source freezes and dumps the process; see awaitPull.
-const dumpTimeout = postcopy.Patience + protocol.IdleTimeout
+// dumpTimeout is how long the target waits while the source freezes and dumps the process, and sends the earlier
+// members of its job; see awaitPull.
+const dumpTimeout = postcopy.Patience + protocol.IdleTimeout + api.MaxJobSize*memberTime

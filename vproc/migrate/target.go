@@ -212,8 +212,9 @@ func (t *target) Lacks(inodes []uint32) error {
 
 // listen reads the frames that follow frameReady.
 func (t *target) listen() {
-	in, runs := protocol.FrameReader{R: t.stream}, false
+	in, runs := protocol.FrameReader{R: t.stream.Conn}, false
 	for {
+		_ = t.stream.SetReadDeadline(time.Now().Add(protocol.IdleTimeout + t.groupTime()))
 		k, data, err := in.Next()
 		switch {
 		case err != nil:

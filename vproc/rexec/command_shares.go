@@ -30,7 +30,8 @@ func (r *commandRunner) admit(c *command) *Failure {
 	}
 	r.mu.Lock()
 	uid, peer := c.req.Spec.UID, cmp.Or(r.shares.byPeer[c.from], new(rate.Shares))
-	fits := r.shares.all.Allows(uid, maxCommands) && (c.from == 0 || peer.Allows(uid, maxPeerCommands))
+	direct := c.from == 0 || c.req.Adopted // it takes no stream of the node daemons
+	fits := r.shares.all.Allows(uid, maxCommands) && (direct || peer.Allows(uid, maxPeerCommands))
 	r.shares.byPeer[c.from] = peer
 	r.shares.all.Add(uid)
 	peer.Add(uid)

@@ -48,7 +48,7 @@ func (in *incoming) CreateJob(tree []*image.Child, terminals map[int32]image.Con
 	members := make([]standin.Member, len(tree))
 	for i, c := range tree {
 		members[i] = standin.Member{PID: c.Pid, Parent: c.Parent, Group: c.Group, Session: c.Session,
-			Template: in.template}
+			Table: c.Table, Template: in.template}
 		if t, has := terminals[c.Pid]; has {
 			members[i].Terminal = &standin.Terminal{FD: t.Slave, Foreground: t.Foreground}
 		}
