@@ -178,7 +178,7 @@ func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Mi
 func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
 	pids := append(req.With, req.PID)
 	return migrateAll(ctx, env, func(p api.Process) bool { return slices.Contains(pids, p.PID) }, req,
-		len(pids), errors.New("these processes do not exist, or their main threads have exited"))
+		len(pids), errors.New("these processes do not exist"))
 }
 
 // migrateGroup moves the process group that req.PID names: what runs on a node of it, or with 0 all.
@@ -194,7 +194,7 @@ func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess, from id
 
 // movable reports whether a process is worth a try.
 func movable(p api.Process) bool {
-	return p.PID.Home() != 0 && p.State != "Z" && int(p.PID) != os.Getpid()
+	return p.PID.Home() != 0 && (p.State != "Z" || p.Threads > 1) && int(p.PID) != os.Getpid()
 }
 
 // migrateAll moves processes that belong together; none is the error if there are none. They come and go, and one that

@@ -163,7 +163,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 	}
 	var found []int32
 	for _, pid := range pids {
-		if inProcessSpace(pid, namespace) {
+		if inProcessSpace(proc.Task(pid), namespace) {
 			found = append(found, int32(pid))
 		}
 	}
@@ -182,7 +182,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 		if isSurrogate {
 			p.Away = s.locations.Elsewhere(pid)
 		}
-		p.Origin = image.Origin(int(pid))
+		p.Origin = image.Origin(proc.Task(int(pid)))
 		p.Guest = s.locations.Here(pid) && !s.rexec.Adopted(pid)
 		p.ParentAway = id.PID(p.Parent).Home() != s.cluster.Self() && surrogate.Is(int(p.Parent))
 		all, found = append(all, p), append(found, proc.Children(p.PID)...)

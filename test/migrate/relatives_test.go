@@ -17,8 +17,8 @@ pid=$(cat dialog); check() { where_pid $pid; kill -USR1 $pid; cat dialog; }; che
 migrate --dry-run -j 2 $pid >/dev/null; check
 for node in 2 3 1; do migrate -j $node $pid >/dev/null; check; done
 ssi checkpoint --job --kill $pid image >/dev/null; onnode 2 ssi restart image </dev/null >log 2>&1 &
-until [ "$(where_pid $pid 2>&1)" = 2 ] || [ -s log ]; do sleep 0.05; done; cat log; check`,
-		"^1\nok\n1\nok\n2\nok\n3\nok\n1\nok\n2\nok\n$")
+until [ "$(where_pid $pid 2>&1)" = 2 ] || [ -s log ]; do sleep 0.05; done; cat log; check
+ssi drain 2 >/dev/null 2>&1; check`, "^1\nok\n1\nok\n2\nok\n3\nok\n1\nok\n2\nok\n[13]\nok\n$")
 }
 
 // TestLargeJob: a job can have more processes than one node may run commands on another.

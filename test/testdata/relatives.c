@@ -21,7 +21,7 @@
 #define CHECK(x) ((x) || (failure = #x))
 
 static const char *failure;
-static struct { sem_t ask, done; pid_t sibling, grandchild, between, orphan, session, bare; int fd; } *shared;
+static struct { sem_t ask, done; pid_t sibling, grandchild, between, orphan, session, bare, headless; int fd; } *shared;
 static sem_t ask_thread;
 static int events, pipe_ends[2], closed_in_thread;
 
@@ -57,6 +57,28 @@ static void *thread(void *unused) {
 	}
 }
 
+// survivor outlives the main thread of its process. After SIGUSR1 it reports with the descriptor that it has opened.
+static void *survivor(void *main_thread) {
+	int fd = dup(pipe_ends[1]);
+	sigset_t usr1;
+	sigemptyset(&usr1), sigaddset(&usr1, SIGUSR1), pthread_join((pthread_t)main_thread, NULL);
+	for (shared->headless = getpid();; write(fd, "x", 1)) {
+		sem_post(&shared->done);
+		while (sigwaitinfo(&usr1, NULL) < 0) {}
+	}
+}
+
+// has_no_main_thread waits until the main thread of a process is a zombie.
+static int has_no_main_thread(pid_t pid) {
+	char path[64], state = 0;
+	sprintf(path, "/proc/%d/stat", pid);
+	for (int tries = 0; state != 'Z' && tries < 5000; tries++, usleep(1000)) {
+		FILE *stat = fopen(path, "r");
+		fscanf(stat, "%*d %*s %c", &state), fclose(stat);
+	}
+	return state == 'Z';
+}
+
 static void create(void) {
 	pthread_t id;
 	if (!fork_sharing()) {
@@ -69,6 +91,7 @@ static void create(void) {
 	}
 	if (!fork_sharing()) shared->sibling = getpid(), idle();
 	if (!fork()) shared->bare = getpid(), kernel_areas(getpid(), 1), idle();
+	if (!fork()) pthread_create(&id, NULL, survivor, (void *)pthread_self()), pthread_exit(NULL);
 	prctl(PR_SET_CHILD_SUBREAPER, 1);
 	if (!fork()) {
 		shared->session = setsid();
@@ -77,7 +100,7 @@ static void create(void) {
 	}
 	wait(NULL);
 	pthread_create(&id, NULL, thread, NULL);
-	for (int i = 0; i < 6; i++) sem_wait(&shared->done);
+	for (int i = 0; i < 7; i++) sem_wait(&shared->done);
 }
 
 static void check(void) {
@@ -91,6 +114,8 @@ static void check(void) {
 	CHECK(fcntl(closed_in_thread, F_GETFD) == 0 && umask(022) == 022 && fcntl(0, F_GETFD) < 0);
 	CHECK(getsid(shared->orphan) == shared->session && waitpid(shared->orphan, NULL, WNOHANG) == 0);
 	CHECK(kernel_areas(shared->bare, 0) == 0 && waitpid(shared->bare, NULL, WNOHANG) == 0);
+	kill(shared->headless, SIGUSR1), sem_wait(&shared->done);
+	CHECK(read(pipe_ends[0], &byte, 1) == 1 && has_no_main_thread(shared->headless));
 	CHECK(prctl(PR_GET_DUMPABLE) == 1);
 }
 

@@ -68,7 +68,7 @@ func address(text string) uint64 {
 // listAreas reads the areas of the process. It avoids smaps if it can, for which the kernel visits every page.
 func (s *Snapshot) listAreas() (err error) {
 	if s.areas = s.inspectAreas(); s.areas == nil {
-		s.areas, err = areasOf(s.p.PID, "smaps")
+		s.areas, err = areasOf(s.p.Task(), "smaps")
 		s.counted = true
 	}
 	return err

@@ -86,9 +86,9 @@ func amount(limit string) float64 {
 
 func (s *Snapshot) takeControls() {
 	c := cgroupsHere()
-	dir := c.of(s.p.PID)
+	dir := c.of(s.p.Task())
 	if s.InJob() {
-		s.Origin = uint32(Origin(s.p.PID))
+		s.Origin = uint32(Origin(s.p.Task()))
 	}
 	limits := c.limits(dir)
 	if s.keeper == nil && !s.InJob() || len(limits) == 0 { // a single process is restarted in its parent's cgroup

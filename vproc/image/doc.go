@@ -31,6 +31,7 @@
 //	fileleases.go   leases of F_SETLEASE
 //	inotify*.go     watches of inotify(7), and their unread events
 //	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go and keyrings.go
+//	leader.go       a main thread that has exited
 //	tables.go       descriptor tables that processes share; threadtables.go has those of single threads
 //	unlinked.go     CFS files that have lost their names
 //	directory.go    the working directory, and removed directories

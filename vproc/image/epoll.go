@@ -45,7 +45,7 @@ func describeEpoll(s *Snapshot, f *openFile) error {
 	for _, w := range watchesIn(f.info) {
 		nth := seen[w.fd]
 		seen[w.fd]++
-		is := func(fd int) bool { return sys.Watches(f.pid, f.fd, int(w.fd), nth, s.p.PID, fd) }
+		is := func(fd int) bool { return sys.Watches(f.pid, f.fd, int(w.fd), nth, s.p.Task(), fd) }
 		if !is(int(w.fd)) {
 			if f.Passed {
 				return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)

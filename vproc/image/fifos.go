@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/special"
 	"ssi/internal/sys"
@@ -113,7 +114,7 @@ func (p *Process) ClaimFifos(ctx context.Context) (failed error) {
 		}
 		var err error
 		for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-			if err = claimFifo(holder{p.PID(), f.first()}, f.Values[0]); !errors.Is(err, unix.EBUSY) {
+			if err = claimFifo(holder{proc.Task(p.PID()), f.first()}, f.Values[0]); !errors.Is(err, unix.EBUSY) {
 				break
 			}
 		}

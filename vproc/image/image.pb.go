@@ -1116,6 +1116,7 @@ type Thread struct {
 	Credentials   *Credentials           `protobuf:"bytes,23,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                // unless they are those of Process
 	Table         *ThreadTable           `protobuf:"bytes,24,opt,name=table,proto3" json:"table,omitempty"`                                                                            // from version 5 on, as the following: see threadtables.go
 	Directory     *ThreadDirectory       `protobuf:"bytes,25,opt,name=directory,proto3" json:"directory,omitempty"`
+	Exited        bool                   `protobuf:"varint,26,opt,name=exited,proto3" json:"exited,omitempty"` // only the main thread, in a job: see leader.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1323,6 +1324,13 @@ func (x *Thread) GetDirectory() *ThreadDirectory {
 		return x.Directory
 	}
 	return nil
+}
+
+func (x *Thread) GetExited() bool {
+	if x != nil {
+		return x.Exited
+	}
+	return false
 }
 
 // ThreadTable is the descriptor table of a thread that has its own.
@@ -1962,7 +1970,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eXsaveComponent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\rR\x06offset\x12\x12\n" +
-	"\x04size\x18\x03 \x01(\rR\x04size\"\xc4\a\n" +
+	"\x04size\x18\x03 \x01(\rR\x04size\"\xdc\a\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1998,7 +2006,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05modes\x18\x16 \x03(\v2\x1c.ssi.image.Thread.ModesEntryR\x05modes\x128\n" +
 	"\vcredentials\x18\x17 \x01(\v2\x16.ssi.image.CredentialsR\vcredentials\x12,\n" +
 	"\x05table\x18\x18 \x01(\v2\x16.ssi.image.ThreadTableR\x05table\x128\n" +
-	"\tdirectory\x18\x19 \x01(\v2\x1a.ssi.image.ThreadDirectoryR\tdirectory\x1a;\n" +
+	"\tdirectory\x18\x19 \x01(\v2\x1a.ssi.image.ThreadDirectoryR\tdirectory\x12\x16\n" +
+	"\x06exited\x18\x1a \x01(\bR\x06exited\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a8\n" +

@@ -100,6 +100,7 @@ func (s *Snapshot) takeLocksOf(a area, held []sys.CFSHeld) error {
 
 // usesFile reports whether a process has the file of an area open or mapped.
 func usesFile(pid int, a area) bool {
+	pid = proc.Task(pid)
 	fds, _ := proc.Numbers(pathOf(pid, "fd")) // empty if it has exited
 	if slices.ContainsFunc(fds, func(fd int) bool {
 		var st unix.Statx_t
@@ -218,7 +219,7 @@ func (s *Snapshot) otherUser(a area) int {
 	}
 	if s.set != nil { // its members are not among the others
 		for _, f := range s.set.files {
-			if f.link == path && f.pid != s.p.PID {
+			if f.link == path && f.pid != s.p.Task() {
 				return f.pid
 			}
 		}

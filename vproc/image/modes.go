@@ -174,7 +174,7 @@ func (s *Snapshot) askFutureLocks(b *inject.Batch) answer {
 			return nil
 		}
 		s.FutureLocks = unix.MCL_FUTURE
-		now, err := areasOf(s.p.PID, "smaps")
+		now, err := areasOf(s.p.Task(), "smaps")
 		if slices.ContainsFunc(now, func(a area) bool { return s.p.Scratch()-a.Start < a.size() && a.has("lf") }) {
 			s.FutureLocks |= unix.MCL_ONFAULT
 		}

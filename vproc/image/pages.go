@@ -19,7 +19,7 @@ func (s *Snapshot) writePages(w *Writer, pages []sys.PageRegion) error {
 		for at := r.Start; at < r.End; at += maxData {
 			b := buffer[:min(r.End-at, maxData)]
 			var err error
-			if sys.ReadMemory(s.p.PID, at, b) < len(b) { // it may not read them itself
+			if sys.ReadMemory(s.p.Task(), at, b) < len(b) { // it may not read them itself
 				if _, err = s.p.Memory.ReadAt(b, int64(at)); err != nil {
 					return fmt.Errorf("its memory at %#x: %w", at, err)
 				}

@@ -85,9 +85,9 @@ func (s *Set) Shares() bool { return s != nil && s.shares }
 func (s *Set) findFiles() {
 	s.byLink = map[string][]*commonFile{}
 	for _, p := range s.members {
-		fds, _ := proc.Numbers(pathOf(p.PID, "fd")) // else it was killed
+		fds, _ := proc.Numbers(pathOf(p.Task(), "fd")) // else it was killed
 		for _, fd := range fds {
-			f := &commonFile{holder: holder{p.PID, fd}, of: p, index: uint32(len(s.files))}
+			f := &commonFile{holder: holder{p.Task(), fd}, of: p, index: uint32(len(s.files))}
 			f.link, _ = os.Readlink(f.path())
 			s.files, s.byLink[f.link] = append(s.files, f), append(s.byLink[f.link], f)
 		}
@@ -185,7 +185,7 @@ func (s *Snapshot) borrowEnds(f *openFile) error {
 	}
 	ends := s.set.byLink[other]
 	for i, o := range ends {
-		if o.pid == s.p.PID || o.number != 0 || i > 0 && ends[i-1].same(o.holder) { // each description once
+		if o.pid == s.p.Task() || o.number != 0 || i > 0 && ends[i-1].same(o.holder) { // each description once
 			continue
 		}
 		if err := s.borrow(o); err != nil {

@@ -97,9 +97,9 @@ func (t *mountTable) current(pid int) bool {
 func (s *Snapshot) findCFS() (err error) {
 	v := s.survey
 	defer v.Close()
-	if v.mounts == nil || !v.mounts.current(s.p.PID) {
+	if v.mounts == nil || !v.mounts.current(s.p.Task()) {
 		v.Close()
-		if v.mounts, err = v.host.readMounts(s.p.PID); err != nil {
+		if v.mounts, err = v.host.readMounts(s.p.Task()); err != nil {
 			return err
 		}
 	}

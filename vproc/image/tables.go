@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
@@ -35,7 +36,11 @@ func (k tableKind) compare(a, b int) int {
 
 // FindSharedTables sets Child.Table for the members of a job. The result is reliable only if they are frozen.
 func FindSharedTables(job []*Child) {
-	compare := func(a, b *Child) int { return tableKind(sys.KcmpFiles).compare(int(a.Pid), int(b.Pid)) }
+	tasks := map[*Child]int{}
+	for _, c := range job {
+		tasks[c] = proc.Task(int(c.Pid))
+	}
+	compare := func(a, b *Child) int { return tableKind(sys.KcmpFiles).compare(tasks[a], tasks[b]) }
 	alive := slices.DeleteFunc(slices.Clone(job), func(c *Child) bool { return c.Status != nil })
 	slices.SortStableFunc(alive, compare)
 	for i := 1; i < len(alive); i++ {
@@ -102,16 +107,16 @@ func (s *Snapshot) checkTables() error {
 	if !s.counted && !s.mayShareTables && !s.hasThreadTables() { // those would mislead the Inspector
 		return nil
 	} else if s.set == nil {
-		return findSharers([]int{s.p.PID}, false)[s.p.PID]
+		return findSharers([]int{s.p.Task()}, false)[s.p.Task()]
 	}
 	if s.set.sharers == nil {
 		var pids []int
 		for _, p := range s.set.members {
-			pids = append(pids, p.PID)
+			pids = append(pids, p.Task())
 		}
 		s.set.sharers = findSharers(pids, s.InJob())
 	}
-	return s.set.sharers[s.p.PID]
+	return s.set.sharers[s.p.Task()]
 }
 
 // checkSharedTable follows takeFiles. The locks of F_SETLK belong to the table, and would end when it is cleared.

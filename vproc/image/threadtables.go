@@ -21,7 +21,7 @@ import (
 
 // hasOwn reports whether a thread does not share something with the main thread.
 func (s *Snapshot) hasOwn(tid int, kind tableKind) bool {
-	return tid != s.p.PID && kind.compare(s.p.PID, tid) != 0
+	return tid != s.p.Task() && kind.compare(s.p.Task(), tid) != 0
 }
 
 func (s *Snapshot) hasThreadTables() bool {
@@ -73,7 +73,7 @@ func (s *Snapshot) takeThreadTable(t *Thread) error {
 		switch f, err := table.lookAt(fd); {
 		case err != nil:
 			return err
-		case !f.same(holder{s.p.PID, fd}):
+		case !f.same(holder{s.p.Task(), fd}):
 			return fmt.Errorf("it has its own descriptor table, and the main thread lacks its %s", f)
 		case f.hasTableLock():
 			return fmt.Errorf("it has its own descriptor table, and an F_SETLK lock on %s", f)

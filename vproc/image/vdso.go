@@ -92,7 +92,10 @@ func (p *Process) codeRoom() uint64 {
 // checkVdso fails unless the process can use the vDSO of this machine, and adapts the description to it.
 func (r *Restorer) checkVdso() error {
 	here := r.host.machine
-	if bytes.Equal(here.Vdso, r.Machine.Vdso) || r.Padding != 0 && !slices.ContainsFunc(r.Areas, (*Area).ofKernel) {
+	if bytes.Equal(here.Vdso, r.Machine.Vdso) {
+		return nil
+	} else if r.Padding != 0 { // only the vDSO reads the kernel's data, which may have another size here
+		r.Areas = slices.DeleteFunc(r.Areas, (*Area).ofKernel)
 		return nil
 	}
 	if len(here.VdsoId) == 0 || !bytes.Equal(here.VdsoId, r.Machine.VdsoId) {

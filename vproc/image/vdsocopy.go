@@ -103,9 +103,7 @@ func (a *Area) ofKernel() bool { return a.Kernels != "" }
 // changeKernel changes the description to that of a process which has this kernel's vDSO.
 func (r *Restorer) changeKernel() error {
 	old := r.vdsoArea()
-	if r.Padding != 0 {
-		return errors.New("it has unmapped its vDSO, but not the kernel's data for that")
-	} else if old == nil || r.VdsoCopy == 0 && uint64(len(r.VdsoText)) != old.size() {
+	if old == nil || r.VdsoCopy == 0 && uint64(len(r.VdsoText)) != old.size() {
 		return errors.New("the ssi that saved it cannot change kernels; upgrade it, or use the same kernel")
 	} else if r.host.vdsoError != nil {
 		return fmt.Errorf("the vDSO here cannot be used: %w", r.host.vdsoError)

@@ -63,7 +63,7 @@ func (s *Snapshot) borrowWeb() error {
 		if seen[o.link] || !s.inWeb(o.link) {
 			continue
 		}
-		if seen[o.link] = true; o.pid != s.p.PID {
+		if seen[o.link] = true; o.pid != s.p.Task() {
 			if err := s.borrow(o); err != nil {
 				return err
 			}

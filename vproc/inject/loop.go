@@ -163,7 +163,8 @@ func (p *Process) awaitLoops(runs []*looping) {
 		} else {
 			_ = unix.Nanosleep(&unix.Timespec{Nsec: int64(min(waited/8, maxPoll))}, nil)
 		}
-		if sys.ReadMemory(p.PID, p.scratch, done) < len(done) && (p.Main().ended() || p.Read(p.scratch, done) != nil) {
+		if sys.ReadMemory(p.Task(), p.scratch, done) < len(done) &&
+			(p.Main().ended() || p.Read(p.scratch, done) != nil) {
 			return
 		}
 		busy = false

@@ -43,11 +43,12 @@ func (p *Process) findPadding() uint64 {
 // isFixed reports whether only root can truncate the file of a mapping, which would replace the trampoline.
 func (p *Process) isFixed(start, end uint64) bool {
 	var file, program unix.Stat_t
-	if unix.Stat(fmt.Sprintf("/proc/%d/map_files/%x-%x", p.PID, start, end), &file) != nil {
+	if unix.Stat(fmt.Sprintf("/proc/%d/map_files/%x-%x", p.Task(), start, end), &file) != nil {
 		return false
 	}
-	return file.Uid == 0 && file.Mode&0o022 == 0 || unix.Stat(fmt.Sprintf("/proc/%d/exe", p.PID), &program) == nil &&
-		program.Dev == file.Dev && program.Ino == file.Ino // ETXTBSY
+	return file.Uid == 0 && file.Mode&0o022 == 0 ||
+		unix.Stat(fmt.Sprintf("/proc/%d/exe", p.Task()), &program) == nil &&
+			program.Dev == file.Dev && program.Ino == file.Ino // ETXTBSY
 }
 
 // endsInPadding reports whether a segment of code ends in the page before an offset, and leaves VdsoRoom bytes of it.

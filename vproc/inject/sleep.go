@@ -3,6 +3,7 @@ package inject
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"slices"
 	"time"
 
@@ -93,6 +94,16 @@ func (p *Process) WaitOn(vdso uint64, passed time.Duration) {
 		t.shorten(vdso, passed)
 		t.transferRest(vdso)
 	}
+}
+
+// ExitOnRelease follows WaitOn, and takes the same address. The thread will exit instead of running the program.
+func (t *Thread) ExitOnRelease(vdso uint64) error {
+	at := cmp.Or(t.p.vdsoCopy, vdso) - detourRoom
+	if !t.p.placeCode(at, detour) {
+		return errors.New("the vDSO has no room for the exit of the main thread")
+	}
+	t.Registers = t.Registers.Calling(at, unix.SYS_EXIT, [6]uint64{})
+	return nil
 }
 
 // placeCode writes instructions to the vDSO, and reports whether they are there. They replace only padding.

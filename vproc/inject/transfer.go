@@ -53,10 +53,10 @@ func (r *Registers) short() bool {
 // whether that wait has a limit.
 func (t *Thread) blocks() (blocks, timed bool) {
 	r, fd := &t.Registers, int(int32(t.Registers.DI))
-	info, _ := proc.File(t.p.PID, fmt.Sprint("fdinfo/", fd))
+	info, _ := proc.File(t.p.Task(), fmt.Sprint("fdinfo/", fd))
 	flags, err := strconv.ParseUint(string(proc.Field(info, "flags")), 8, 32)
 	options := map[int64]uint64{unix.SYS_SENDTO: r.R10, unix.SYS_RECVFROM: r.R10, unix.SYS_SENDMSG: r.DX}[r.Call]
-	link := fmt.Sprintf("/proc/%d/fd/%d", t.p.PID, fd)
+	link := fmt.Sprintf("/proc/%d/fd/%d", t.p.Task(), fd)
 	var x unix.Statx_t // without asking the server of a file, which may be the caller
 	if err != nil || flags&unix.O_NONBLOCK != 0 || options&unix.MSG_DONTWAIT != 0 ||
 		unix.Statx(0, link, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x) != nil {

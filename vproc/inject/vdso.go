@@ -89,7 +89,7 @@ func (p *Process) runBriefly(ctx context.Context, threads []*Thread) (failed err
 	signaled := false
 	for _, t := range threads {
 		if err := t.awaitStop(ctx); err != nil {
-			if t.TID == p.PID || !t.ended() {
+			if t.TID == p.Task() || !t.ended() {
 				failed = cmp.Or(failed, err)
 			}
 			p.Threads = slices.DeleteFunc(p.Threads, func(other *Thread) bool { return other == t })

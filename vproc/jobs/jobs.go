@@ -43,6 +43,8 @@ type Process struct {
 	Listens   bool     // one of them waits for clients at a loopback address, or at all addresses
 
 	Addresses []netip.Addr // see api.Job; Shares has them too
+
+	task int // see proc.Task
 }
 
 // Divide returns the jobs in order of PID. It omits the servers of logins, the caller, its ancestors and the readers

@@ -24,17 +24,18 @@ const ptsMajor = 136
 // Read describes a process, except for its ties to other nodes. It returns false if the process has exited.
 // addresses are those of the node's services.
 func Read(pid int32, addresses []netip.Addr) (p Process, ok bool) {
+	p.task = proc.Task(int(pid))
 	status, err := proc.File(int(pid), "status")
-	if p.Relatives, ok = proc.LogicalRelativesOf(pid); !ok || err != nil || p.State == 'Z' {
+	if p.Relatives, ok = proc.LogicalRelativesOf(int32(p.task)); !ok || err != nil || p.State == 'Z' {
 		return p, false
 	}
 	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &p.UID) // the kernel has written it
 	p.Started = startTime(pid)
 	var pts unix.Stat_t
-	_ = unix.Stat(fmt.Sprintf("/proc/%d/root/dev/pts", pid), &pts) // then it has no pseudoterminals
+	_ = unix.Stat(fmt.Sprintf("/proc/%d/root/dev/pts", p.task), &pts) // then it has no pseudoterminals
 	p.Devpts = pts.Dev
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if it has exited
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", p.task)) // empty if it has exited
 	for _, fd := range fds {
 		p.readDescriptor(fd, addresses)
 	}
@@ -56,7 +57,7 @@ func startTime(pid int32) time.Time {
 }
 
 func (p *Process) readDescriptor(fd int, addresses []netip.Addr) {
-	link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.PID, fd)) // empty if it was closed
+	link, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.task, fd)) // empty if it was closed
 	switch number, isSlave := strings.CutPrefix(link, "/dev/pts/"); {
 	case strings.HasPrefix(link, "pipe:"):
 		if p.Shares = append(p.Shares, link); fd == 0 {
@@ -68,18 +69,18 @@ func (p *Process) readDescriptor(fd int, addresses []netip.Addr) {
 		p.Shares = append(p.Shares, link)
 		p.readSocket(fd, addresses)
 	case link == "/dev/ptmx" || link == "/dev/pts/ptmx":
-		info, _ := proc.File(int(p.PID), "fdinfo/"+strconv.Itoa(fd))
+		info, _ := proc.File(p.task, "fdinfo/"+strconv.Itoa(fd))
 		p.Masters = append(p.Masters, p.addTerminal(string(proc.Field(info, "tty-index"))))
 	case isSlave && !strings.HasSuffix(number, " (deleted)"):
 		p.Terminals = append(p.Terminals, p.addTerminal(number))
 	case link == "/dev/console" || strings.HasPrefix(link, "/dev/tty"):
 		p.Terminals = append(p.Terminals, p.Terminal)
-	case strings.HasPrefix(link, "/") && isFifo(p.PID, fd):
+	case strings.HasPrefix(link, "/") && isFifo(p.task, fd):
 		p.Shares = append(p.Shares, link)
 	}
 }
 
-func isFifo(pid int32, fd int) bool {
+func isFifo(pid, fd int) bool {
 	var x unix.Statx_t
 	path := fmt.Sprintf("/proc/%d/fd/%d", pid, fd)
 	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
@@ -95,7 +96,7 @@ func (p *Process) addTerminal(number string) int32 {
 
 // readSocket adds the name of a socket's connection, if the peer may be on this node.
 func (p *Process) readSocket(fd int, addresses []netip.Addr) {
-	pidfd, err := unix.PidfdOpen(int(p.PID), 0)
+	pidfd, err := proc.OpenTask(int(p.PID), p.task)
 	if err != nil {
 		return
 	}
@@ -137,7 +138,7 @@ func endpoint(name unix.Sockaddr) string {
 
 // readMappings adds the shared memory that is not a named file.
 func (p *Process) readMappings() {
-	maps, _ := proc.File(int(p.PID), "maps") // empty if it has exited
+	maps, _ := proc.File(p.task, "maps") // empty if it has exited
 	for line := range strings.Lines(string(maps)) {
 		const rights, device, inode = 1, 3, 4
 		if f := strings.Fields(line); strings.HasSuffix(line, " (deleted)\n") && strings.HasSuffix(f[rights], "s") {

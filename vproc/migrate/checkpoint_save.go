@@ -39,7 +39,7 @@ type saver struct {
 
 // checkSavable fails if the requester may not save the process.
 func (o *order) checkSavable() error {
-	status, err := proc.File(int(o.PID), "status")
+	status, err := proc.File(taskOf(o.PID), "status")
 	switch {
 	case err != nil:
 		return errno.New(errno.NotFound, "", 0, "no such process")
@@ -176,7 +176,7 @@ func (s *saver) check(pid int32) error {
 
 func (s *saver) seize(pid int32) error {
 	unfit := image.Unfit(int(pid), s.Save.Filters)
-	if errors.Is(unfit, image.ErrStopped) {
+	if image.NeedsJob(unfit) {
 		unfit = nil
 	}
 	if err := cmp.Or(s.check(pid), unfit); err != nil {

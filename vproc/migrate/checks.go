@@ -14,6 +14,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
@@ -22,10 +23,13 @@ import (
 // SIGMIGRATE pins a process to its node if the process ignores it. Linux never sends this signal.
 const SIGMIGRATE = unix.SIGSTKFLT
 
+// taskOf is proc.Task.
+func taskOf(pid id.PID) int { return proc.Task(int(pid)) }
+
 // checkPermission fails if the process is pinned, or if the requester is neither root nor has all of the process's
 // privileges, as for ptrace(2).
 func (o *order) checkPermission() error {
-	status, err := proc.File(int(o.PID), "status")
+	status, err := proc.File(taskOf(o.PID), "status")
 	if err != nil {
 		return errno.New(errno.NotFound, "", 0, "no such process")
 	}
@@ -41,8 +45,8 @@ func (o *order) checkPermission() error {
 // byOwnerOrRoot takes the process's proc_pid_status(5).
 func (o *order) byOwnerOrRoot(status []byte) bool {
 	var st unix.Stat_t // root owns the file if the process is not dumpable
-	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
-		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
+	own := unix.Stat(fmt.Sprintf("/proc/%d/status", taskOf(o.PID)), &st) == nil && st.Uid == o.By.UID &&
+		o.By.UID != 0 && string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
 		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
 	return !o.By.Scoped && (own || o.By.Root())
 }
@@ -95,6 +99,7 @@ func isLockCommand(pid int) bool {
 }
 
 func hasNamedLock(pid int) bool {
+	pid = proc.Task(pid)
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
 	return slices.ContainsFunc(fds, func(fd int) bool {
 		name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd)) // empty if it was closed

@@ -131,7 +131,7 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.
 		m.PID, m.With = pid, nil
 		if err := co.check(m); err == nil {
 			g = append(g, m)
-		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
+		} else if own, there := proc.RelativesOf(int32(taskOf(pid))); there && own.State != 'Z' {
 			return nil, errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", pid, err)
 		}
 	}
@@ -228,7 +228,7 @@ func (co *Coordinator) check(m *source) error {
 		defer usage.Spare(co.lifetime, int(m.PID))()
 	}
 	unfit := image.Unfit(int(m.PID), m.Filters)
-	if m.Job && errors.Is(unfit, image.ErrStopped) {
+	if m.Job && image.NeedsJob(unfit) {
 		unfit = nil
 	}
 	return cmp.Or(m.checkPermission(), unfit, m.checkProcessSpace(), keeper.CheckDeviceNumbers())

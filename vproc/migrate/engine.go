@@ -173,5 +173,5 @@ func (eng *Engine) survey(pid id.PID) (*image.Survey, error) {
 				"op", "migrate", "err", err)
 		}
 	})
-	return host.Survey(int(pid), eng.inspector), nil
+	return host.Survey(taskOf(pid), eng.inspector), nil
 }

@@ -65,6 +65,8 @@ func (g group) checkRecall() error {
 		return nil
 	case !root.goesHome():
 		return errors.New("the command exited during the migration")
+	case root.snapshot.Threads[0].Exited:
+		return fmt.Errorf("the main thread of process %d has exited, and it has a caller on another node", root.PID)
 	case root.snapshot.Stopped:
 		return fmt.Errorf("process %d is stopped; continue it first", root.PID)
 	}

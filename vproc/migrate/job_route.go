@@ -49,7 +49,7 @@ func memberRequest(dump *image.Process, own *image.Child) *protocol.Request {
 }
 
 func (m *jobRoute) commit(func(int32) bool) error {
-	if unix.PtraceInterrupt(m.p.PID) != nil {
+	if unix.PtraceInterrupt(m.p.Task()) != nil {
 		return errors.New("it exited during the migration")
 	}
 	s := m.snapshot

@@ -23,7 +23,7 @@ func (co *Coordinator) findMounts(o *order) error {
 		return err
 	}
 	if theirs := mountNamespace(o.PID); theirs != o.View {
-		if n, plain := ctxnode.Of(int(o.PID)); plain {
+		if n, plain := ctxnode.Of(taskOf(o.PID)); plain {
 			o.View, o.Context = theirs, n
 		}
 	}
@@ -33,7 +33,7 @@ func (co *Coordinator) findMounts(o *order) error {
 // mountNamespace returns the inode number of a process's mount namespace, or 0.
 func mountNamespace(pid id.PID) uint64 {
 	var st unix.Stat_t
-	_ = unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid), &st) // fails only if the process has exited
+	_ = unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", taskOf(pid)), &st) // fails only if the process has exited
 	return st.Ino
 }
 

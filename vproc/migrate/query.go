@@ -126,7 +126,7 @@ func hasLeft(b protocol.Session) bool {
 // have left it parked or about to become one, with all signals blocked; see package inject.
 func NotSurrogate(b protocol.Session) bool {
 	const allBlocked = "fffffffffffbfeff"
-	status, err := proc.File(int(b.Caller), "status")
+	status, err := proc.File(proc.Task(int(b.Caller)), "status")
 	return err == nil && string(proc.Field(status, "SigBlk")) != allBlocked && !surrogate.Is(int(b.Caller))
 }
 
@@ -142,7 +142,7 @@ func isOtherSurrogate(b protocol.Session) bool {
 // isDetached reports whether the process is alive and no longer traced. After a commit, rexecd ends it before
 // detaching.
 func isDetached(b protocol.Session) bool {
-	status, err := proc.File(int(b.Caller), "status")
+	status, err := proc.File(proc.Task(int(b.Caller)), "status")
 	return err == nil && string(proc.Field(status, "TracerPid")) == "0" &&
 		protocol.CallerState(b) != protocol.CallerGone
 }

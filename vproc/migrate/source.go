@@ -191,9 +191,10 @@ func (m *source) awaitRun(sent error) error {
 
 // descriptorsOf returns the descriptors of a process whose links in /proc start with a prefix.
 func descriptorsOf(pid id.PID, prefix string) []int {
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
+	task := taskOf(pid)
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", task)) // empty if the process has exited
 	return slices.DeleteFunc(fds, func(fd int) bool {
-		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", task, fd))
 		return !strings.HasPrefix(file, prefix)
 	})
 }

@@ -124,7 +124,7 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 // convertTo is like convert, with the settings in fresh.
 func (it *intermediateTable) convertTo(p *inject.Process, fresh *intermediate, token [protocol.TokenSize]byte,
 	done func(*intermediate)) error {
-	program, err := it.programs.installSurrogate(p.PID)
+	program, err := it.programs.installSurrogate(p.Task())
 	if err == nil {
 		err = p.Exec(program, []string{surrogate.Name}, []string{protocol.TokenVariable(token)})
 	}

@@ -78,7 +78,7 @@ func (d *Departure) TakeNamed(fd int, onCFS bool) ([]byte, error) {
 	switch {
 	case err != nil:
 	case f == nil:
-		return d.keepNamed(fd, d.pid, onCFS, &File{Named: named})
+		return d.keepNamed(fd, proc.Task(d.pid), onCFS, &File{Named: named})
 	case named.Type == unix.SOCK_DGRAM:
 		err = f.describeDatagrams(fd, named)
 	case sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/usock"
@@ -26,8 +27,10 @@ const (
 func (d *Departure) Quiet(ctx context.Context, fds []int) {
 	var substitutes []int
 	var ports []uint16
+	pidfd, _ := proc.OpenTask(d.pid, proc.Task(d.pid)) // fails only if it has exited
+	defer func() { _ = unix.Close(pidfd) }()
 	for _, fd := range fds {
-		own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
+		own, err := unix.PidfdGetfd(pidfd, fd, 0)
 		if err != nil {
 			continue
 		}
