@@ -141,9 +141,6 @@ func (l *LowLevel) socketCall() sys.Call {
 func (l *LowLevel) open(who sys.Identity) (int, error) {
 	calls := []sys.Call{l.socketCall()}
 	err := runAs(who, calls)
-	if l.isPing() && errors.Is(err, unix.EACCES) && who.Caps&(1<<unix.CAP_NET_ADMIN) != 0 {
-		return l.openPingAsAdmin(who)
-	}
 	return int(calls[0].Ret), err
 }
 

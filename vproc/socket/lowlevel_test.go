@@ -171,15 +171,9 @@ func TestPingSocket(t *testing.T) {
 	testkit.Must(t, err)
 	_, err = l.Make(nobody())
 	expectError(t, err, "in use")
-	for _, groups := range []string{"1\t0\n", "7\t9\n"} {
-		testkit.Must(t, os.WriteFile(setting, []byte(groups), 0))
-		_, err = l.Make(nobody())
-		expectError(t, err, "may not open")
-		fd = remake(t, admin(), fd)
-		if now, _ := os.ReadFile(setting); string(now) != groups {
-			t.Errorf("the range is %q, want %q", now, groups)
-		}
-	}
+	testkit.Must(t, os.WriteFile(setting, []byte("1 0"), 0))
+	_, err = l.Make(nobody())
+	expectError(t, err, "may not open")
 	if got := exchange(t, fd, localhost(), fd, request); got != reply {
 		t.Errorf("the reply is %q, want %q", got, reply)
 	}

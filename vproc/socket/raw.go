@@ -5,14 +5,11 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
-
-	"ssi/internal/sys"
 )
 
 // describeRaw completes the description of a raw or ping socket.
@@ -88,41 +85,4 @@ func (l *LowLevel) mayRouteMulticast() bool {
 	}
 	text, err := os.ReadFile("/proc/sys/net/" + version + "/conf/all/mc_forwarding")
 	return err == nil && string(text) != "0\n"
-}
-
-// spareGroup is the highest group that ping_group_range accepts in all kernels. No user is expected to have it.
-const spareGroup = 1<<31 - 1
-
-// openPingAsAdmin opens a ping socket for a process with CAP_NET_ADMIN. The kernel admits only the groups in
-// ping_group_range, even for root, but such a process may change that setting. The deputy takes a group of the range.
-// If that is empty, it admits spareGroup for the time of its call, and undoes that even if this process crashes.
-func (l *LowLevel) openPingAsAdmin(who sys.Identity) (int, error) {
-	setting, err := unix.Open("/proc/sys/net/ipv4/ping_group_range", unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return -1, err
-	}
-	defer func() { _ = unix.Close(setting) }()
-	if err := unix.Flock(setting, unix.LOCK_EX|unix.LOCK_NB); err != nil { // against another arrival
-		return -1, fmt.Errorf("lock ping_group_range: %w; %w", err, ErrBusy)
-	}
-	old := make([]byte, 32)
-	n, _ := unix.Pread(setting, old, 0) // else the next call fails
-	var low, high uint32
-	if _, err := fmt.Sscan(string(old[:max(n, 0)]), &low, &high); err != nil {
-		return -1, fmt.Errorf("read ping_group_range: %w", err)
-	}
-	write := func(text []byte) sys.Call {
-		return sys.Call{Nr: unix.SYS_PWRITE64, Args: [6]uint64{uint64(setting), 0, uint64(len(text))},
-			Mem: []sys.Memory{{Arg: 1, Data: text}}}
-	}
-	calls, at := []sys.Call{l.socketCall()}, 0
-	if low > high {
-		low, at = spareGroup, 2
-		calls = []sys.Call{sys.ContinueOrphan(), write(fmt.Append(nil, low, low)), calls[0], write(old[:n])}
-	}
-	who.Groups = append(slices.Clone(who.Groups), low)
-	if err = runAs(who, calls); err != nil && calls[at].Ret > 0 {
-		_ = unix.Close(int(calls[at].Ret))
-	}
-	return int(calls[at].Ret), err
 }
