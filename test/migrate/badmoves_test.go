@@ -31,7 +31,7 @@ func TestBadMoves(t *testing.T) {
 		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "has exited"},
 		// A second migration is requested while the first waits for the process to stop.
 		{programs + sleeps + `migrate 2 $P 2>$D/first & until grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done
-migrate 2 $P 2>&1 | grep -q 'being migrated' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "uninterruptible sleep"},
+migrate 2 $P 2>&1 | grep -q 'being migrated' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "its child of vfork"},
 		{`run /usr/bin/python3 -uc 'import sys, threading, time
 threading.Thread(target=time.sleep, args=[600], daemon=True).start(); sys.stdout.writelines(sys.stdin)'; ask >/dev/null
 onnode 2 /usr/bin/python3 -c "import ctypes, struct, time
