@@ -38,7 +38,7 @@ func TestRebootInREADME(t *testing.T) {
 // the server of the root and the node where the command was typed.
 func TestRollingReboot(t *testing.T) {
 	t.Parallel()
-	for _, program := range []string{"tmux", "vim", "java", "node", "nginx", "pgbench"} {
+	for _, program := range []string{"tmux", "vim", "node", "nginx", "pgbench"} {
 		testkit.Program(t, program)
 	}
 	c := harness.StartCFS(t, 3, harness.WithProfile("wan"))

@@ -75,12 +75,18 @@ func goServer(t *testing.T) string {
 	return string(program)
 }
 
-// roundFiles returns the executables that testdata/round.sh needs, by their paths in the root.
+// roundFiles returns the files that testdata/round.sh needs, by their paths in the root.
 func roundFiles(t *testing.T) map[string]string {
 	t.Helper()
 	script, err := os.ReadFile("testdata/round.sh")
 	testkit.Must(t, err)
-	return map[string]string{"srv/round.sh": string(script), "srv/jobs": roundJobs, "srv/goserver": goServer(t)}
+	dir := t.TempDir() // an emulated machine would compile it for minutes
+	harness.HostScript(t, "testdata", testkit.Program(t, "java")+" -m jdk.compiler/com.sun.tools.javac.Main "+
+		"-source 17 -target 17 -d "+dir+" Count.java")
+	class, err := os.ReadFile(dir + "/Count.class")
+	testkit.Must(t, err)
+	return map[string]string{"srv/round.sh": string(script), "srv/jobs": roundJobs, "srv/goserver": goServer(t),
+		"srv/Count.class": string(class)}
 }
 
 // logPauses logs the longest pause of each job in the logs of rolling reboots.

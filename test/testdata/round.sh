@@ -21,31 +21,6 @@ start_terminals() {
 	tmux new -d -s build 'make -C build -j; echo $? >build.out'
 }
 
-start_java() {
-	cat >Count.java <<'END'
-import java.nio.file.*;
-import java.util.*;
-
-public class Count {
-    public static void main(String[] args) throws Exception {
-        Files.writeString(Path.of("java.ready"), "");
-        long last = System.nanoTime();
-        while (!Files.exists(Path.of("go"))) {
-            var list = new ArrayList<Integer>();
-            for (int i = 0; i < 10000; i++) list.add(i);
-            if (list.parallelStream().mapToLong(i -> i).sum() != 49995000) throw new Error("wrong sum");
-            long now = System.nanoTime();
-            if (now < last) throw new Error("time went back");
-            last = now;
-            Thread.sleep((long) (1000 * Double.parseDouble(System.getenv("PAUSE"))));
-        }
-        System.out.println("right");
-    }
-}
-END
-	job java java Count.java
-}
-
 # Node.js asks nginx, which asks the Go server. Python keeps one connection to the server, and checks the clocks.
 start_web() {
 	job server /srv/goserver
@@ -96,7 +71,7 @@ start)
 	. /srv/jobs
 	start_database
 	start_terminals
-	start_java
+	job java java -cp /srv Count
 	start_web
 	job onnode nohup ssi onnode 3 sh -c ': >onnode.ready; until test -e go; do sleep $PAUSE; done; echo right'
 	;;
@@ -111,6 +86,7 @@ ready)
 	echo all work
 	;;
 list)
+	grep -H . java.out nginx.log node.out server.out || true # why one has ended
 	ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E ' (tmux.*|bash|make|xz|awk|python3|sort|vim|java|goserver|nginx|node|pgbench)$'
 	pgrep -u 65534 -f 'bin/postgres|checkpointer|walwriter|nobody postgres'
 	pgrep -u 65534 -f '^sh -c : >onnode.ready' -o
