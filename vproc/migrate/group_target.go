@@ -6,16 +6,20 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"time"
 
 	"ssi/internal/keeper"
 	"ssi/vproc/image"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
 )
 
 // targetGroup is a migration group on the target. Its members are restored in order.
 type targetGroup struct {
 	commons   *image.Commons
-	members   []*target // members and restoring are guarded by EngineConfig.Lock
+	members   []*target // members, restoring and lastReady are guarded by EngineConfig.Lock
 	restoring int
+	lastReady time.Time      // when a member last became ready for the commit
 	ownPts    *mounts        // for a job with its own /dev/pts; set by its first member
 	record    *keeper.Record // has commons while members return home; guarded by Commons.Save
 }
@@ -90,6 +94,43 @@ func (t *target) join(set []byte) (leave func()) {
 			c.record.Drop()
 			c.commons.Close()
 			c.ownPts.close()
+		}
+	}
+}
+
+// noteReady records that the process waits only for the commit.
+func (t *target) noteReady() {
+	if t.group != nil {
+		t.engine.c.Lock.Lock()
+		defer t.engine.c.Lock.Unlock()
+		t.group.lastReady = time.Now()
+	}
+	t.ready.Store(true)
+}
+
+// groupProgress reports whether a member of the group is being restored, and when one last became ready.
+func (t *target) groupProgress() (busy bool, lastReady time.Time) {
+	if t.group == nil {
+		return false, time.Time{}
+	}
+	t.engine.c.Lock.Lock()
+	defer t.engine.c.Lock.Unlock()
+	last := t.group.members[len(t.group.members)-1] // they are restored in order
+	return !last.ready.Load() && !poll.Closed(last.finished), t.group.lastReady
+}
+
+// commitReader reads the stream of a process that is ready. The source is silent on it while it sends the later members
+// of the group, whose own streams have timeouts.
+type commitReader struct{ *target }
+
+func (r commitReader) Read(b []byte) (int, error) {
+	for limit := protocol.IdleTimeout + r.groupTime(); ; {
+		_ = r.stream.SetReadDeadline(time.Now().Add(limit))
+		n, err := r.stream.Conn.Read(b)
+		if n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+			return n, err
+		} else if busy, lastReady := r.groupProgress(); !busy && time.Since(lastReady) >= limit {
+			return 0, err
 		}
 	}
 }

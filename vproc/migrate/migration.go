@@ -348,7 +348,7 @@ var errAborted = errors.New("the source aborted the migration")
 // reportReady tells the source that it may commit.
 func (t *target) reportReady() {
 	_, _ = t.stream.Write(protocol.Frame(frameReady)) // the frame may arrive despite an error
-	if t.ready.Store(true); t.dump != nil {
+	if t.noteReady(); t.dump != nil {
 		t.cutOff = make(chan struct{})
 	}
 	t.listening.Go(t.listen)
@@ -381,7 +381,9 @@ func (t *target) awaitDecision() error {
 			}
 			return t.cmd.Err()
 		case <-time.After(pause):
-			t.sendQuery()
+			if busy, _ := t.groupProgress(); !busy { // the source cannot have decided yet
+				t.sendQuery()
+			}
 			pause = min(pause+pause/2, protocol.QueryInterval)
 		}
 	}

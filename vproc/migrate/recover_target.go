@@ -110,7 +110,7 @@ func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target
 	if t.cmd != nil && !t.atHome {
 		t.cmd.SetArriving(true)
 	}
-	if s.Job {
+	if t.ready.Store(true); s.Job {
 		t.cutOff = make(chan struct{})
 		close(t.cutOff)
 	}

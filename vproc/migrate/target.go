@@ -212,9 +212,8 @@ func (t *target) Lacks(inodes []uint32) error {
 
 // listen reads the frames that follow frameReady.
 func (t *target) listen() {
-	in, runs := protocol.FrameReader{R: t.stream.Conn}, false
+	in, runs := protocol.FrameReader{R: commitReader{t}}, false
 	for {
-		_ = t.stream.SetReadDeadline(time.Now().Add(protocol.IdleTimeout + t.groupTime()))
 		k, data, err := in.Next()
 		switch {
 		case err != nil:
