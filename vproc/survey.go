@@ -206,6 +206,11 @@ func inProcessSpace(pid int, namespace uint64) bool {
 
 // servesCluster reports whether a process is a daemon of ssi, or works for one.
 func servesCluster(p *jobs.Process) bool {
+	if p.UID == 0 && keeper.IsOurName(p.Name) { // reading the command line of any other might block
+		if cmdline, _ := proc.File(int(p.PID), "cmdline"); keeper.IsRole(p.UID, cmdline) { // such as getty
+			return true
+		}
+	}
 	return keeper.RoleOf(int(p.PID)) != "" || isHelper(int(p.PID), int(p.Parent)) ||
 		p.Parent > 1 && keeper.RoleOf(int(p.Parent)) != "" || proc.Program(int(p.PID)) == "memfd:"+proc.StandIn
 }

@@ -1,6 +1,7 @@
 package keeper
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"slices"
@@ -58,7 +59,7 @@ func RoleOf(pid int) string {
 	n, _ := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/status\x00"), line[:]) // it has ended
 	name, status, _ := strings.Cut(strings.TrimPrefix(string(line[:max(n, 0)]), "Name:\t"), "\n")
 	// Users can name a set-user-ID program as they like. And their command lines may have to be waited for.
-	if !strings.Contains(status, "\nUid:\t0\t") || !isOurName(name) {
+	if !strings.Contains(status, "\nUid:\t0\t") || !IsOurName(name) {
 		return ""
 	}
 	childOf := func(parent int) bool { return strings.Contains(status, "\nPPid:\t"+strconv.Itoa(parent)+"\n") }
@@ -74,7 +75,21 @@ func RoleOf(pid int) string {
 	return role
 }
 
-// isOurName reports whether a role may have a name (proc_pid_comm(5)). It is "exe" by way of /proc/self/exe.
-func isOurName(comm string) bool {
+// IsOurName reports whether a role may have a name (proc_pid_comm(5)). It is "exe" by way of /proc/self/exe.
+func IsOurName(comm string) bool {
 	return comm == "ssi" || comm == "exe" || strings.HasPrefix(filepath.Base(Exe()), comm)
+}
+
+// IsRole reports whether a process with this user and command line is a lasting or passing role. These are outside the
+// process space, even if they have a PID of the node's range or a thread in the users' mount namespace.
+func IsRole(uid uint32, cmdline []byte) bool {
+	rest, ok := bytes.CutPrefix(cmdline, []byte("ssi\x00"))
+	if !ok || uid != 0 {
+		return false
+	}
+	role, args, _ := bytes.Cut(rest, []byte("\x00"))
+	if string(role) == "node" || string(role) == "cfs" { // the names of commands, too
+		return len(args) == 0
+	}
+	return slices.Contains(slices.Concat(LastingRoles(), PassingRoles()), string(role))
 }

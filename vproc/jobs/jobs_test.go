@@ -38,6 +38,7 @@ func TestDivide(t *testing.T) {
 			[]string{"idle login [10] map[]", "free [11] map[]"}},
 		{"a login with an editor", []Process{process(10, 1, 10, "bash", onTerminal),
 			process(11, 10, 10, "vim", onTerminal)}, []string{"login [10 11] map[]"}},
+		{"a console without a login", []Process{process(10, 1, 10, "agetty", onTerminal)}, nil},
 		{"tmux", []Process{process(10, 1, 10, "tmux", func(p *Process) { p.Masters = []int32{tty} }),
 			process(11, 10, 11, "vim", onTerminal)}, []string{"free [10 11] map[]"}},
 		{"other nodes", []Process{process(10, 1, 10, "a", guest), process(20, 1, 20, "b", guest),

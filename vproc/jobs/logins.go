@@ -7,8 +7,8 @@ import (
 	"ssi/internal/proc"
 )
 
-// PAM puts some programs of the system into the process space, together with the logins that they serve. They are no
-// jobs: they belong to the node, and end with it like the services.
+// PAM and the console put some programs of the system into the process space, together with the logins that they serve.
+// They are no jobs: they belong to the node, and end with it like the services.
 
 // readLoginRole sets UserManager and SSHSession.
 func (p *Process) readLoginRole() {
@@ -33,7 +33,7 @@ func omitLoginServers(byPID map[int32]*Process) {
 			}
 			listener = byPID[listener.Parent]
 		}
-		if p.UserManager || listener == nil {
+		if p.UserManager || listener == nil || p.Name == "agetty" && p.UID == 0 { // it becomes login(1)
 			omitted = append(omitted, pid)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/vproc/usage"
 )
@@ -292,7 +293,7 @@ func (p *Publisher) look(pid id.PID) {
 		}
 		*f.to = bytes.Clone(b)
 	}
-	if isRole(now.Uid, now.Cmdline) {
+	if keeper.IsRole(now.Uid, now.Cmdline) {
 		return
 	}
 	at := q.at
