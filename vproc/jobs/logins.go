@@ -7,7 +7,7 @@ import (
 	"ssi/internal/proc"
 )
 
-// PAM and the console put some programs of the system into the process space, together with the logins that they serve.
+// PAM and the console put some programs of the system into the process space, with the logins that they serve.
 // They are no jobs: they belong to the node, and end with it like the services.
 
 // readLoginRole sets UserManager and SSHSession.

@@ -119,8 +119,8 @@ func (t *target) groupProgress() (busy bool, lastReady time.Time) {
 	return !last.ready.Load() && !poll.Closed(last.finished), t.group.lastReady
 }
 
-// commitReader reads the stream of a process that is ready. The source is silent on it while it sends the later members
-// of the group, whose own streams have timeouts.
+// commitReader reads the stream of a process that is ready. The source is silent on it while it sends the later
+// members of the group, whose own streams have timeouts.
 type commitReader struct{ *target }
 
 func (r commitReader) Read(b []byte) (int, error) {
