@@ -116,7 +116,7 @@ func (w *world) publish() {
 			_ = retry.Pause(w.ctx, time.Duration(w.random(int(60*time.Millisecond))))
 			w.do(func() {
 				if !m.cut && m.view.Epoch < v.Epoch {
-					m.view, m.leased = v, true
+					m.view, m.leased = v, v.Own == w.members[n] // a node that was declared dead gets no lease
 				}
 			})
 		})
