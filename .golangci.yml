@@ -1,4 +1,4 @@
-# golangci-lint 2.15, run by `make lint`. Few linters, each for a reason; what
+# golangci-lint 2.16, run by `make lint`. Few linters, each for a reason; what
 # they cannot say is in policy_test.go and layers_test.go.
 version: "2"
 

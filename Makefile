@@ -16,14 +16,14 @@ DESTDIR ?=
 SHARE    = $(PREFIX)/share
 FUZZTIME ?= 20s
 
-# What the tests use beside Go, all from Debian.
+# What the tests use beside Go and Node.js, all from Debian.
 APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux groff-base git make gcc g++ libc6-dev bsdutils \
 	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils python3-lmdb tmux screen
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra dmsetup
-# The web view, metrics and signatures; npm, unless there is one.
-APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -v npm),,npm)
+# The web view, metrics and signatures.
+APT += chromium libnss3-tools openssl prometheus minisign
 # The databases of the data-safety tests.
 APT += postgresql redis-server
 # Other file systems below CFS, 32-bit programs, firewalls and host keys.
@@ -57,7 +57,8 @@ deps: ## install by apt and npm what the tests need, or say what is missing
 	@$(MAKE) -s web/node_modules
 
 web/node_modules: web/package-lock.json
-	npm ci --silent --prefix web && touch $@
+	@command -v npm >/dev/null || { echo "npm is missing: the tests need Node.js 26 or newer" >&2; exit 1; }
+	npm ci --loglevel=error --prefix web && touch $@
 
 test-unit: ## package tests that need no root; AREA=ipc selects a directory
 	@.ci/test unit $(AREA)
@@ -151,7 +152,7 @@ bench-vm: build
 # Pinned here and not in go.mod: its 200 dependencies are no business of ours.
 # The benchmarks are a module of their own, so their tests run here.
 # Or a program that is there, of this version: compiling it takes longer than its work.
-GOLANGCI ?= go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2
+GOLANGCI ?= go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 # Its cache has the paths of files, and is wrong for another clone.
 lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/ssi-test/lint$(CURDIR)
 # A third of its time went into collecting garbage.

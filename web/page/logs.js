@@ -9,7 +9,8 @@ export const logsButton = (view, name, target) => view.moves && h("button", {
   onClick: () => view.open(dialog(view, `Logs of ${name}`, h(Logs, target))),
 }, "Logs");
 
-/** @extends {Component<Target, {text?: string}>} */
+/** @typedef {{text?: string}} State */
+/** @extends {Component<Target, State>} */
 class Logs extends Component {
   componentDidMount() {
     this.load();
