@@ -53,8 +53,7 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 		}
 	}
 	status, err := rexec.Run(ctx, opts)
-	var here *rexec.Here
-	if errors.As(err, &here) {
+	if here, ok := errors.AsType[*rexec.Here](err); ok {
 		return become(r, here.Node)
 	}
 	if err == nil && r.Attach && status.Signal != unix.Signal(0) {

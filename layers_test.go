@@ -95,7 +95,7 @@ func layer(pkg string) int {
 	for line := range strings.Lines(strings.TrimSpace(layers)) {
 		n++
 		line, _, _ = strings.Cut(line, "#")
-		for _, pattern := range strings.Fields(line) {
+		for pattern := range strings.FieldsSeq(line) {
 			if ok, err := path.Match(pattern, pkg); ok && err == nil {
 				return n
 			}
@@ -164,7 +164,7 @@ func TestLayersExist(t *testing.T) {
 	}
 	for line := range strings.Lines(layers + testOnly) {
 		line, _, _ = strings.Cut(line, "#")
-		for _, pattern := range strings.Fields(line) {
+		for pattern := range strings.FieldsSeq(line) {
 			if !slices.ContainsFunc(dirs, func(dir string) bool { ok, _ := path.Match(pattern, dir); return ok }) {
 				t.Errorf("no package is %s", pattern)
 			}

@@ -243,7 +243,7 @@ func headerLines(t *testing.T) (lines []string) {
 	}
 	for _, m := range regexp.MustCompile(`(?s)enum \{(.*?)\}`).FindAllStringSubmatch(header, -1) {
 		value := int64(0)
-		for _, word := range strings.Split(strings.TrimSpace(m[1]), ",") {
+		for word := range strings.SplitSeq(strings.TrimSpace(m[1]), ",") {
 			name, set, explicit := strings.Cut(strings.TrimSpace(word), " = ")
 			if name == "" {
 				continue

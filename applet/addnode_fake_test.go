@@ -13,13 +13,13 @@ import (
 func cannedMachines() []api.MachineInfo {
 	ago := func(d time.Duration) time.Time { return now().Add(-d) }
 	return []api.MachineInfo{
-		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:02", "52:54:00:78:00:02"}, Node: 2, Name: "node2", Class: "r730", Arch: "amd64", Address: "10.0.0.2", Boot: "auto"},
+		{MACs: []string{"52:54:00:77:00:02", "52:54:00:78:00:02"}, Node: 2, Name: "node2", Class: "r730", Arch: "amd64", Address: "10.0.0.2", Boot: "auto",
 			State: api.MachineUp, NodeState: api.Up, LastSeen: now(), Booted: ago(time.Hour), IP: "10.0.0.2", Phase: "up", PhaseSince: ago(time.Hour)},
-		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:03"}, Node: 3, Name: "db1", Boot: "ipxe", Args: "quiet"},
+		{MACs: []string{"52:54:00:77:00:03"}, Node: 3, Name: "db1", Boot: "ipxe", Args: "quiet",
 			State: api.MachineBooting, LastSeen: ago(9 * time.Second), Booted: ago(30 * time.Second), IP: "10.0.0.103", Phase: "join", PhaseSince: ago(9 * time.Second), Text: "node 3 is still UP",
 			Alarm: "a second request for 52:54:00:77:00:03 with another key, from 10.0.0.103: one of the two is an impostor"},
-		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:05"}, Arch: "amd64"}, State: api.MachinePending, FirstSeen: ago(time.Hour), LastSeen: ago(5 * time.Second)},
-		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:06"}}, State: api.MachineDenied, FirstSeen: ago(2 * time.Hour)},
+		{MACs: []string{"52:54:00:77:00:05"}, Arch: "amd64", State: api.MachinePending, FirstSeen: ago(time.Hour), LastSeen: ago(5 * time.Second)},
+		{MACs: []string{"52:54:00:77:00:06"}, State: api.MachineDenied, FirstSeen: ago(2 * time.Hour)},
 	}
 }
 

@@ -38,7 +38,7 @@ func TestBootingText(t *testing.T) {
 		{api.MachineInfo{MachineSpec: spec, State: api.MachineBooting, Phase: "admission", PhaseSince: ago(12), Text: "waits for approval"},
 			"52:54:00:55:00:02 node 2, admission, 12s: waits for approval"},
 		{api.MachineInfo{MachineSpec: spec, State: api.MachineBooting, Booted: ago(3)}, "52:54:00:55:00:02 node 2, was sent its kernel, 3s"},
-		{api.MachineInfo{MachineSpec: api.MachineSpec{MACs: spec.MACs}, State: api.MachinePending, Since: ago(60)},
+		{api.MachineInfo{MACs: spec.MACs, State: api.MachinePending, Since: ago(60)},
 			"52:54:00:55:00:02, asks, 1m00s: waits for approval (node approve)"},
 	} {
 		if got := bootingText(c.machine, now); got != c.want {

@@ -53,16 +53,13 @@ func statusOf(err error) (status int, silent bool) {
 	if err == nil {
 		return StatusOK, true
 	}
-	var s StatusError
-	if errors.As(err, &s) {
+	if s, ok := errors.AsType[StatusError](err); ok {
 		return int(s), true
 	}
-	var f *failed
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*failed](err); ok {
 		return f.status, false
 	}
-	var u *UsageError
-	if errors.As(err, &u) {
+	if _, ok := errors.AsType[*UsageError](err); ok {
 		return StatusUsage, false
 	}
 	return StatusFailure, false
@@ -74,8 +71,7 @@ func message(err error) string {
 	if lines, ok := errors.AsType[*MultilineError](err); ok {
 		return strings.TrimSpace(lines.Error())
 	}
-	var f *failed
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*failed](err); ok {
 		err = f.err
 	}
 	if e, ok := err.(*errno.Error); ok { //nolint:errorlint // what wraps it has more to say

@@ -175,9 +175,9 @@ func cannedStatus() api.ClusterStatus {
 		Time: api.TimeStatus{Source: "192.0.2.1:123", Stratum: 3, Offset: -13 * time.Microsecond, Delay: 412 * time.Microsecond,
 			Frequency: 7.25, Updated: at(8 * time.Second), Disciplined: true, Serving: true},
 		Booting: []api.MachineInfo{
-			{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:55:00:02"}, Node: 4}, State: api.MachineBooting,
+			{MACs: []string{"52:54:00:55:00:02"}, Node: 4, State: api.MachineBooting,
 				Phase: "admission", PhaseSince: at(12 * time.Second), Text: "the key is checked"},
-			{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:55:00:09"}}, State: api.MachinePending, Since: at(70 * time.Second)},
+			{MACs: []string{"52:54:00:55:00:09"}, State: api.MachinePending, Since: at(70 * time.Second)},
 		},
 		Nodes: []api.NodeInfo{
 			{Node: 1, Name: "node1", Addr: "10.85.0.1:1985", State: api.Up, Role: api.RoleVoter, Capable: true, Init: true, Classes: []string{"web"},

@@ -23,8 +23,7 @@ func TestShutdownTime(t *testing.T) {
 	}
 	for _, when := range []string{"", "soon", "+", "+-5", "+1h", "+5.5", "+10081", "24:00", "12", "5"} {
 		got, err := shutdownTime(when, now)
-		var u *UsageError
-		if !errors.As(err, &u) {
+		if _, ok := errors.AsType[*UsageError](err); !ok {
 			t.Errorf("%q is taken as %v, %v", when, got, err)
 		}
 	}

@@ -14,8 +14,8 @@ func (d *fakeDaemon) handlePorts() {
 			return api.PortList{}, nil
 		}
 		return api.PortList{Registered: []api.PortRule{
-			{PortRange: api.PortRange{Proto: "tcp", First: 80, Last: 90}, PortTerms: api.PortTerms{Weight: 1, Check: true}},
-			{PortRange: api.PortRange{Proto: "udp", First: 53, Last: 53}, PortTerms: api.PortTerms{Node: 2, Weight: 5}, Service: "dns"},
+			{Proto: "tcp", First: 80, Last: 90, Weight: 1, Check: true},
+			{Proto: "udp", First: 53, Last: 53, Node: 2, Weight: 5, Service: "dns"},
 		}, Servers: []api.PortServer{
 			{Proto: "tcp", Port: 80, Node: 1, Weight: 10, Active: 2, Conns: 30, ConnRate: 4, InRate: 500, OutRate: 6000},
 			{Proto: "tcp", Port: 80, Node: 2, Bound: netip.MustParseAddr("10.85.0.2"), Failing: true},

@@ -14,6 +14,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 )
 
 const psLong = `ps lists the processes of all nodes, in the formats of Linux ps (procps),
@@ -390,8 +391,7 @@ func callerTTY() uint32 {
 	if err != nil {
 		return 0
 	}
-	_, rest, _ := strings.Cut(string(b[max(0, strings.LastIndexByte(string(b), ')')):]), " ")
-	f := strings.Fields(rest) // state ppid pgrp session tty_nr
+	f := proc.StatFields(b) // state ppid pgrp session tty_nr
 	if len(f) < 5 {
 		return 0
 	}

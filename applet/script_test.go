@@ -69,8 +69,7 @@ func fakeExec(ctx context.Context, req applet.ExecRequest) (int, error) {
 		cmd.Stdin = nil
 	}
 	err := cmd.Run()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		if ws, ok := exit.Sys().(syscall.WaitStatus); ok && ws.Signaled() {
 			return 128 + int(ws.Signal()), nil
 		}

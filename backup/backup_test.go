@@ -19,7 +19,7 @@ import (
 
 // sample is a snapshot with some keys and files.
 func sample(t testing.TB, format int, store *registry.Store, files ...*pax.File) []byte {
-	s := Summary{Snapshot: api.Snapshot{Format: format, Version: "v9", Time: time.Unix(1e9, 5), Node: 1, Revision: 70}}
+	s := Summary{Format: format, Version: "v9", Time: time.Unix(1e9, 5), Node: 1, Revision: 70}
 	var members, all bytes.Buffer
 	testkit.Must(t, writeHead(&members, s.Snapshot, store.View()))
 	for _, f := range files {

@@ -75,7 +75,7 @@ func (c cgroup) pids() []int {
 	var pids []int
 	for _, path := range append(below, filepath.Join(string(c), "cgroup.procs")) {
 		text, _ := os.ReadFile(path) // gone: none
-		for _, word := range strings.Fields(string(text)) {
+		for word := range strings.FieldsSeq(string(text)) {
 			if pid, err := strconv.Atoi(word); err == nil && pid > 0 { // 0: of another PID namespace
 				pids = append(pids, pid)
 			}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -71,8 +72,8 @@ func mounted(dir string) (bool, error) {
 // unmount undoes mountBasics. /proc, /sys and /dev are left to the kernel when
 // they are busy.
 func unmount(dirs []string) {
-	for i := len(dirs) - 1; i >= 0; i-- {
-		_ = unix.Unmount(dirs[i], unix.MNT_DETACH)
+	for _, dir := range slices.Backward(dirs) {
+		_ = unix.Unmount(dir, unix.MNT_DETACH)
 	}
 }
 

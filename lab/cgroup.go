@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
 )
 
 // cgroupWait is how long the kernel gets to kill or freeze all processes of a
@@ -129,11 +131,11 @@ func (c *cgroups) blocked(name string, first map[string]int) bool {
 		tids, err := c.root.ReadFile(path.Join(dir, "cgroup.threads"))
 		for tid := range bytes.FieldsSeq(tids) {
 			stat, _ := os.ReadFile("/proc/" + string(tid) + "/stat") // empty if the thread has ended
-			fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-			if len(fields) <= stime || string(fields[state]) != "R" {
+			fields := proc.StatFields(stat)
+			if len(fields) <= stime || fields[state] != "R" {
 				continue
 			}
-			ticks, _ := strconv.Atoi(string(fields[stime]))
+			ticks, _ := strconv.Atoi(fields[stime])
 			if _, seen := first[string(tid)]; !seen {
 				first[string(tid)] = ticks
 			}

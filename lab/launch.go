@@ -177,8 +177,7 @@ func (m *machine) launch(l *life, p *execParams, stdio []*os.File) (cmd *exec.Cm
 		if master != nil {
 			_ = master.Close()
 		}
-		var perr *fs.PathError
-		if errors.As(err, &perr) {
+		if perr, ok := errors.AsType[*fs.PathError](err); ok {
 			err = perr.Err
 		}
 		return nil, nil, err

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/errno"
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
@@ -80,7 +81,7 @@ func namespaces(t *testing.T, supervisor int) spaces {
 // started is when a process started, in seconds since boot, by proc_pid_stat(5).
 func started(dir string) float64 {
 	raw, err := os.ReadFile(filepath.Join(dir, "stat"))
-	fields := strings.Fields(string(raw[bytes.LastIndexByte(raw, ')')+1:]))
+	fields := proc.StatFields(raw)
 	if err != nil || len(fields) < 20 || fields[0] == "Z" { // ended, and the machine's init did not look yet
 		return math.Inf(1)
 	}

@@ -68,11 +68,11 @@ func TestPlainC(t *testing.T) {
 	needPlain(t)
 	const unknown = "Function not implemented"
 	want := []string{"cluster_ssiconfig 0 " + unknown}
-	for _, name := range strings.Fields("cluster_info cluster_maxnodes clusternode_num clusternode_avail clusternode_info cluster_membership") {
+	for name := range strings.FieldsSeq("cluster_info cluster_maxnodes clusternode_num clusternode_avail clusternode_info cluster_membership") {
 		want = append(want, name+" -1 "+unknown)
 	}
 	want = append(want, "cluster_getnodebyname 0 "+unknown)
-	for _, name := range strings.Fields("rexecve rfork migrate") {
+	for name := range strings.FieldsSeq("rexecve rfork migrate") {
 		want = append(want, name+" -1 "+unknown)
 	}
 	// As every C program may include it, and C++ too.

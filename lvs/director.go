@@ -63,7 +63,7 @@ type Director struct {
 // New makes a Director.
 func New(c Config) *Director {
 	return &Director{Config: c, wake: make(chan struct{}, 1), claimChanged: make(chan struct{}, 1),
-		duty: duty{responders: map[netip.Addr]*netconf.Responder{}}}
+		responders: map[netip.Addr]*netconf.Responder{}}
 }
 
 // Serve tells that the node serves.

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"ssi/cluster/member"
-	"ssi/internal/config"
 )
 
 func TestClaimStands(t *testing.T) {
@@ -27,7 +26,7 @@ func TestClaimStands(t *testing.T) {
 }
 
 func TestPermits(t *testing.T) {
-	s := settings{from: 1, CVIP: config.CVIP{Directors: []string{"2", "edge", "web"}}}
+	s := settings{from: 1, Directors: []string{"2", "edge", "web"}}
 	for _, c := range []struct {
 		member.Node
 		want bool

@@ -11,10 +11,9 @@ import (
 )
 
 func TestFencedNodeOmitsOutdatedMetrics(t *testing.T) {
-	s := scrape{Overview: Overview{
+	s := scrape{
 		Status:   &api.ClusterStatus{Self: 1, Nodes: []api.NodeInfo{{Node: 1, State: api.Up}, {Node: 2, State: api.Up}}},
-		Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}},
-	}}
+		Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}}}
 	var b strings.Builder
 	testkit.Must(t, s.write(&b))
 	if wrong := regexp.MustCompile(`ssi_node_(up|state){.* 1\n|.*node="2"|ssi_service.*`).FindString(b.String()); wrong != "" {

@@ -57,14 +57,12 @@ func TestChoose(t *testing.T) {
 // Names stay text, and the dashboard and the manual ask for nothing that there is not.
 func TestMetrics(t *testing.T) {
 	s := scrape{
-		Overview: Overview{
-			Status: &api.ClusterStatus{Name: "c", Serving: true, Nodes: []api.NodeInfo{{Node: 1, State: api.Down,
-				ClockOffset: new(time.Second / 2), Machine: &api.MachineReport{Links: []api.LinkInfo{{Name: "e", Speed: 8}}}}}},
-			Storage: Storage{Mirrors: []api.Mirror{{Dir: "/\"}\n\xff", Outdated: 2, Legs: [2]api.MirrorLeg{{Node: 1}, {Node: 2}}}}},
-			Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}, Held: map[string][]id.Node{"db": {1}},
-				Failures: []api.ServiceFailure{{}}},
-			Ports: Ports{PortList: api.PortList{Servers: []api.PortServer{{}}}},
-		},
+		Status: &api.ClusterStatus{Name: "c", Serving: true, Nodes: []api.NodeInfo{{Node: 1, State: api.Down,
+			ClockOffset: new(time.Second / 2), Machine: &api.MachineReport{Links: []api.LinkInfo{{Name: "e", Speed: 8}}}}}},
+		Storage: Storage{Mirrors: []api.Mirror{{Dir: "/\"}\n\xff", Outdated: 2, Legs: [2]api.MirrorLeg{{Node: 1}, {Node: 2}}}}},
+		Services: api.ServiceState{Units: map[string]api.ServiceUnit{"db": {}}, Held: map[string][]id.Node{"db": {1}},
+			Failures: []api.ServiceFailure{{}}},
+		Ports:    Ports{PortList: api.PortList{Servers: []api.PortServer{{}}}},
 		findings: []health.Finding{{Level: health.Warning, Check: health.Node, Node: 1}},
 		loads:    api.Loads{Loads: []api.Load{{Node: 1, Value: 150}}},
 		facts:    api.Facts{Nodes: []api.NodeFacts{{Node: 1, Disks: []api.DiskUse{{}}, CFS: []api.CFSMount{{}}}, {Node: 2, Error: "no"}}},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"slices"
 	"sync"
 
 	"ssi/backup"
@@ -244,8 +245,8 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 
 // close undoes assemble, in reverse order.
 func (a *assembly) close() {
-	for i := len(a.parts) - 1; i >= 0; i-- {
-		if p := a.parts[i]; p.Close != nil {
+	for _, p := range slices.Backward(a.parts) {
+		if p.Close != nil {
 			p.Close()
 		}
 	}

@@ -158,7 +158,7 @@ func TestSockets(t *testing.T) {
 // Every node must be able to reach its disks.
 func TestStorageServicesRunEverywhere(t *testing.T) {
 	files := map[string]string{}
-	for _, unit := range strings.Fields("iscsid.socket nvmf-autoconnect.service nvmf-connect@.service nvmefc-boot-connections.service") {
+	for unit := range strings.FieldsSeq("iscsid.socket nvmf-autoconnect.service nvmf-connect@.service nvmefc-boot-connections.service") {
 		files[lib+unit] = "[Unit]\n"
 	}
 	if f, _ := generate(t, true, files); len(f.Others) > 0 {

@@ -35,8 +35,8 @@ func TestRegularFile(t *testing.T) {
 // Link events are merged with the transitions in time order.
 func TestEventsFile(t *testing.T) {
 	got := eventsFile(&member.View{History: []member.Transition{{Epoch: 1, Wall: 95e9, Node: 2, From: member.ComingUp, To: member.Up, Cause: "ready"}}}, []links.NodeEvent{
-		{Node: 2, Event: links.Event{Wall: 90e9, Link: "ic0", State: "up"}},
-		{Node: 1, Event: links.Event{Wall: 100e9, Link: "eth0", Master: "ic0", State: "no carrier"}},
+		{Node: 2, Wall: 90e9, Link: "ic0", State: "up"},
+		{Node: 1, Wall: 100e9, Link: "eth0", Master: "ic0", State: "no carrier"},
 	})
 	want := `
 EPOCH  TIME                  NODE  FROM      TO    CAUSE

@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(allInside().Env) != "" {
 		os.Setenv("PATH", "/bin:/usr/bin")
 		os.Setenv(cfstest.PatienceEnv, "5m") // the processor is emulated
-		if err := errors.Join(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}),
+		if err := errors.Join(netlink.LinkSetUp(&netlink.Device{Name: "lo"}),
 			os.WriteFile("/proc/sys/fs/protected_hardlinks", []byte("1"), 0)); err != nil {
 			fmt.Println("set up the machine:", err)
 			os.Exit(1)
@@ -91,7 +91,7 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
-	for _, name := range strings.Fields("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
+	for name := range strings.FieldsSeq("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
 		"sort sync touch truncate cat flock true sleep setsid " + programs) {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
@@ -116,7 +116,7 @@ func addPython(t *testing.T, config *initramfs.Config) {
 print(*{getattr(m, "__file__", "") for m in sys.modules.values()})`).Output()
 	testkit.Must(t, err)
 	config.Programs = append(config.Programs, initramfs.Program{Source: python})
-	for _, path := range strings.Fields(string(out)) {
+	for path := range strings.FieldsSeq(string(out)) {
 		config.Files = append(config.Files, initramfs.File{Source: path, Path: path})
 	}
 }

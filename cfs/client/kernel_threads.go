@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -37,7 +36,7 @@ func (c *Client) threadState(tid uint32) (s threadState) {
 	const state, utime, stime = 0, 11, 12 // after the command, in proc_pid_stat(5)
 	name := "task/" + strconv.Itoa(int(tid)) + "/stat"
 	line, _ := sys.ReadProcess(c.proc, int(tid), name, make([]byte, 1024))
-	if f := strings.Fields(string(line[bytes.LastIndexByte(line, ')')+1:])); len(f) > stime {
+	if f := proc.StatFields(line); len(f) > stime {
 		user, _ := strconv.ParseUint(f[utime], 10, 64)
 		system, _ := strconv.ParseUint(f[stime], 10, 64)
 		s = threadState{f[state] == "R", user + system}

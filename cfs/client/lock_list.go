@@ -29,8 +29,8 @@ func (c *Client) locksByFile() map[*inode][]api.FileLock {
 	defer c.mu.Unlock()
 	files := map[*inode][]api.FileLock{}
 	add := func(n *inode, l lock.Lock, waiting bool) {
-		files[n] = append(files[n], api.FileLock{Waiting: waiting, CFSLock: api.CFSLock{Start: l.Start, End: l.End,
-			PID: l.PID, Write: l.Type == lock.Write, Flock: l.Flock}})
+		files[n] = append(files[n], api.FileLock{Waiting: waiting, Start: l.Start, End: l.End,
+			PID: l.PID, Write: l.Type == lock.Write, Flock: l.Flock})
 	}
 	for _, o := range c.opens {
 		if files[o.inode] != nil {

@@ -77,7 +77,7 @@ func TestMachine(t *testing.T) {
 		return written
 	}
 
-	must(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	must(netlink.LinkSetUp(&netlink.Device{Name: "lo"}))
 	must(Prepare())
 	for _, d := range []Device{a, b} {
 		must(d.Create(ctx, disk(d), 7))

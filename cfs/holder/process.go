@@ -1,7 +1,6 @@
 package holder
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"strconv"
@@ -85,7 +84,7 @@ func readTask(tid int) (task, error) {
 	if err != nil {
 		return t, err
 	}
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	fields := proc.StatFields(stat)
 	if len(fields) <= startField {
 		return t, fmt.Errorf("stat of process %d is truncated", t.PID)
 	}

@@ -177,7 +177,7 @@ func markedLocal(text string) (dirs []string) {
 	for line := range strings.Lines(text) {
 		var dir string
 		var local bool
-		for _, f := range strings.Fields(line) {
+		for f := range strings.FieldsSeq(line) {
 			name, value, _ := strings.Cut(f, "=")
 			switch name {
 			case "TARGET":

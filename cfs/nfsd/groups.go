@@ -30,7 +30,7 @@ func Membership(passwd, group string) map[uint32][]uint32 {
 	for line := range strings.Lines(group) {
 		if f := strings.Split(strings.TrimSpace(line), ":"); len(f) == 4 {
 			gid, err := strconv.ParseUint(f[2], 10, 32)
-			for _, user := range strings.Split(f[3], ",") {
+			for user := range strings.SplitSeq(f[3], ",") {
 				if err == nil && user != "" {
 					others[user] = append(others[user], uint32(gid))
 				}

@@ -222,7 +222,7 @@ func (p *snapshot) inode(f *file) (*inode, error) {
 
 func readInode(f *file) (*inode, error) {
 	a, _, err := stat(f.fd, "")
-	in := &inode{File: pax.File{Mode: a.Mode, UID: a.UID, GID: a.GID, Rdev: uint64(a.Rdev), Mtime: a.Mtime},
+	in := &inode{Mode: a.Mode, UID: a.UID, GID: a.GID, Rdev: uint64(a.Rdev), Mtime: a.Mtime,
 		links: a.Nlink, room: int64(a.Blocks) * 512}
 	switch in.Type() {
 	case unix.S_IFREG:

@@ -118,7 +118,7 @@ func TestMachineHungLeg(t *testing.T) {
 		testkit.Must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
 		return run(losetup, "-f", "--show", image)
 	}
-	testkit.Must(t, netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	testkit.Must(t, netlink.LinkSetUp(&netlink.Device{Name: "lo"}))
 	outer := loop("/dev/outer", 24<<20)
 	run(mkfs, "-qt", "ext4", outer)
 	testkit.Must(t, errors.Join(drbd.Prepare(), os.MkdirAll(keeper.RunDir, 0o755), os.Mkdir("/images", 0o700),

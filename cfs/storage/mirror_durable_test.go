@@ -85,7 +85,7 @@ func TestMachineDurableLegs(t *testing.T) {
 	}
 	logDRBDOnFailure(t)
 	testkit.Must(t, errors.Join(drbd.Prepare(), os.MkdirAll(keeper.RunDir, 0o755), os.Mkdir("/mnt", 0o700),
-		netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}})))
+		netlink.LinkSetUp(&netlink.Device{Name: "lo"})))
 	table := api.Storage{Dir: "/d", Servers: []id.Node{1, 2}, Devices: []string{"/dev/dm-0", "/dev/dm-1"}}
 	set, mu, record := &mirrorSet{}, &sync.Mutex{}, &mirror.Record{Mirror: mirror.First(table, firstMinor), Table: table}
 	var legs [2]mappedLeg

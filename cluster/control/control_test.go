@@ -268,9 +268,9 @@ func TestBooting(t *testing.T) {
 	now := time.Now()
 	got := booting([]api.MachineInfo{
 		{State: api.MachineUp}, {State: api.MachineKnown}, {State: api.MachineDenied, LastSeen: now},
-		{State: api.MachineBooting, MachineSpec: api.MachineSpec{Node: 5}},
-		{State: api.MachinePending, MachineSpec: api.MachineSpec{Node: 6}, LastSeen: now.Add(-pendingFor + time.Second)},
-		{State: api.MachinePending, MachineSpec: api.MachineSpec{Node: 7}, LastSeen: now.Add(-pendingFor)},
+		{State: api.MachineBooting, Node: 5},
+		{State: api.MachinePending, Node: 6, LastSeen: now.Add(-pendingFor + time.Second)},
+		{State: api.MachinePending, Node: 7, LastSeen: now.Add(-pendingFor)},
 	}, now)
 	if len(got) != 2 || got[0].Node != 5 || got[1].Node != 6 {
 		t.Errorf("these boot: %+v", got)

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"maps"
 	"slices"
 	"sort"
 
@@ -69,9 +70,7 @@ func (c *Core) chooseVoters() {
 	}
 	progress := map[uint64]tracker.Progress{}
 	st := c.rn.Status()
-	for x, pr := range st.Progress {
-		progress[x] = pr
-	}
+	maps.Copy(progress, st.Progress)
 	all, gone := c.dismissFull(c.candidates())
 	want := all[:min(len(all), target(electorate(all), c.cfg.MaxVoters))]
 	wanted := func(x uint64) bool {

@@ -25,7 +25,7 @@ type driver struct {
 // serveSpaces takes the lockspaces through their rounds until ctx ends.
 func (m *Manager) serveSpaces(ctx context.Context) {
 	d := driver{Manager: m, turns: map[string]turn{},
-		records: records{store: m.Cluster.Registry(), writer: m.self.Node.String() + "/spaces"}}
+		store: m.Cluster.Registry(), writer: m.self.Node.String() + "/spaces"}
 	for {
 		_, written := m.Cluster.Revision().Get()
 		_, changed := m.Cluster.Members().Get()
@@ -144,7 +144,7 @@ func (d *driver) protect(ctx context.Context, n *notes) (ok bool, err error) {
 	}
 	for name, at := range n.Spaces {
 		if at == joining {
-			return false, d.carryOut(job{step: step{refuse: err}, name: name, at: at})
+			return false, d.carryOut(job{refuse: err, name: name, at: at})
 		}
 	}
 	return false, err

@@ -175,8 +175,7 @@ func (cc *clientConn) end(cause error) {
 
 // lostError is the reason of a connection's end for its calls.
 func lostError(c *conn, err error) error {
-	var e *errno.Error
-	if errors.As(err, &e) {
+	if _, ok := errors.AsType[*errno.Error](err); ok {
 		return err
 	}
 	if errors.Is(err, io.EOF) {

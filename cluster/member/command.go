@@ -70,8 +70,7 @@ func ResultOf(e id.Epoch, err error) Result {
 		return Result{Epoch: e}
 	}
 	r := Result{Epoch: e, Fail: true, Kind: errno.KindOf(err), Text: err.Error()}
-	var ee *errno.Error
-	if errors.As(err, &ee) {
+	if ee, ok := errors.AsType[*errno.Error](err); ok {
 		r.Op, r.Node, r.Text = ee.Op, ee.Node, ee.Text
 	}
 	return r

@@ -21,7 +21,7 @@ func request(version, mode uint8) []byte {
 }
 
 func testAnswerer() *answerer {
-	return &answerer{reference: reference{stratum: LocalStratum, source: -1}, id: referenceID(netip.Addr{})}
+	return &answerer{stratum: LocalStratum, source: -1, id: referenceID(netip.Addr{})}
 }
 
 func TestReply(t *testing.T) {

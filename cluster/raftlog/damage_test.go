@@ -75,8 +75,7 @@ func (v *victim) open(t testing.TB, files map[string][]byte) (state string, err 
 	v.put(t, files)
 	l, err := tryOpen(v.dir, smallDisk())
 	if err != nil {
-		var d *DamagedError
-		if !errors.As(err, &d) {
+		if _, ok := errors.AsType[*DamagedError](err); !ok {
 			t.Fatalf("not a DamagedError: %v", err)
 		}
 		if !strings.Contains(err.Error(), v.dir) || !strings.Contains(err.Error(), "rejoin") || strings.Contains(err.Error(), "\n") {

@@ -117,8 +117,7 @@ func (l *Log) read() error {
 	}
 	mem, lost, err := p.finish(func(m mark) (*pb.Snapshot, error) { return readSnapshot(l.sub, l.id, m) })
 	if err != nil {
-		var d *DamagedError
-		if errors.As(err, &d) {
+		if _, ok := errors.AsType[*DamagedError](err); ok {
 			return err
 		}
 		return damaged(l.active().path, -1, err, "the records contradict each other")

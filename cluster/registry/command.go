@@ -151,12 +151,10 @@ func DecodeResult(b []byte) (*Result, error) {
 // failureOf is an error as it is stored in a Result.
 func failureOf(err error) *Failure {
 	f := &Failure{Kind: uint32(errno.KindOf(err)), Text: err.Error()}
-	var e *errno.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*errno.Error](err); ok {
 		f.Op, f.Text = e.Op, e.Text
 	}
-	var c *ConflictError
-	if errors.As(err, &c) {
+	if c, ok := errors.AsType[*ConflictError](err); ok {
 		f.Key, f.Revision = c.Key, c.Revision
 	}
 	f.Text = strings.ToValidUTF8(f.Text, "?")

@@ -192,7 +192,7 @@ func mtuOf(view *member.View, self id.Node) (int, error) {
 func makeLink(own netip.Addr, mtu int) error {
 	link, err := netlink.LinkByName(Name)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
-		if err = netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: Name}}); err != nil {
+		if err = netlink.LinkAdd(&netlink.Wireguard{Name: Name}); err != nil {
 			return fmt.Errorf("create a WireGuard interface: %w", err)
 		}
 		link, err = netlink.LinkByName(Name)

@@ -112,31 +112,31 @@ func (l *link) call(ctx context.Context, r Request, c *call) (ret int64, answere
 
 // Read reads MaxStream bytes at most of a device that is no disk.
 func (f *File) Read(ctx context.Context, r Request, b []byte) (int, error) {
-	n, err := f.do(ctx, r, &call{head: head{Op: opRead, Size: uint32(len(b))}, out: b})
+	n, err := f.do(ctx, r, &call{Op: opRead, Size: uint32(len(b)), out: b})
 	return min(n, len(b)), err
 }
 
 // Write writes so many.
 func (f *File) Write(ctx context.Context, r Request, b []byte) (int, error) {
-	n, err := f.do(ctx, r, &call{head: head{Op: opWrite}, in: b})
+	n, err := f.do(ctx, r, &call{Op: opWrite, in: b})
 	return min(n, len(b)), err
 }
 
 // Control makes an ioctl that the class of the device has. out gets what that writes.
 func (f *File) Control(ctx context.Context, r Request, c *Control, out []byte) (int, error) {
-	return f.do(ctx, r, &call{head: head{Op: opControl}, in: encode(c), out: out})
+	return f.do(ctx, r, &call{Op: opControl, in: encode(c), out: out})
 }
 
 // Poll tells which of some events of poll(2) the device has; with r.Wait, once it has one.
 func (f *File) Poll(ctx context.Context, r Request, events uint16) (uint16, error) {
-	n, err := f.do(ctx, r, &call{head: head{Op: opPoll, Arg: int64(events)}})
+	n, err := f.do(ctx, r, &call{Op: opPoll, Arg: int64(events)})
 	return uint16(n), err
 }
 
 // ReadAt is pread(2) of a disk.
 func (f *File) ReadAt(ctx context.Context, r Request, b []byte, offset int64) (int, error) {
 	return f.inPieces(ctx, r, b, func(at int, piece []byte) *call {
-		return &call{head: head{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece))}, out: piece}
+		return &call{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece)), out: piece}
 	})
 }
 
@@ -147,7 +147,7 @@ func (f *File) WriteAt(ctx context.Context, r Request, b []byte, offset int64, s
 		flags = flagSync
 	}
 	return f.inPieces(ctx, r, b, func(at int, piece []byte) *call {
-		return &call{head: head{Op: opWrite, Arg: offset + int64(at), Flags: flags}, in: piece}
+		return &call{Op: opWrite, Arg: offset + int64(at), Flags: flags, in: piece}
 	})
 }
 
@@ -179,20 +179,20 @@ func (f *File) inPieces(ctx context.Context, r Request, b []byte, of func(at int
 
 // Flush puts all that has been written to a disk on its medium.
 func (f *File) Flush(ctx context.Context, r Request) error {
-	_, err := f.do(ctx, r, &call{head: head{Op: opFlush}})
+	_, err := f.do(ctx, r, &call{Op: opFlush})
 	return err
 }
 
 // Trim tells a disk that some bytes are not needed any more.
 func (f *File) Trim(ctx context.Context, offset int64, length uint32) error {
-	_, err := f.do(ctx, Request{}, &call{head: head{Op: opTrim, Arg: offset, Size: length}})
+	_, err := f.do(ctx, Request{}, &call{Op: opTrim, Arg: offset, Size: length})
 	return err
 }
 
 // Admit lets one more user have a disk that is open, if he could open it: of o the caller and the flags count. From
 // then on it is open for writing, or exclusively, if he needs that, and the State is another.
 func (f *File) Admit(ctx context.Context, o *Open) error {
-	if _, err := f.do(ctx, Request{}, &call{head: head{Op: opAdmit}, in: encode(o)}); err != nil {
+	if _, err := f.do(ctx, Request{}, &call{Op: opAdmit, in: encode(o)}); err != nil {
 		return err
 	}
 	f.mu.Lock()

@@ -87,7 +87,7 @@ func (f *File) connect(ctx context.Context, o *Open) (*link, *Opened, error) {
 		if err != nil {
 			return nil, nil, errors.New(err.Error()) // the errno of a socket is not that of the device
 		}
-		l, opened := &link{sender: sender{Conn: s}, broken: make(chan struct{}), calls: map[uint64]*call{}}, &Opened{}
+		l, opened := &link{Conn: s, broken: make(chan struct{}), calls: map[uint64]*call{}}, &Opened{}
 		l.send(head{Op: opHello}, encode(o))
 		stop := context.AfterFunc(ctx, func() {
 			if o.Before == nil { // it may be opened nevertheless
@@ -208,7 +208,7 @@ func (l *link) take(id uint64) *call {
 func (f *File) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTime)
 	defer cancel()
-	_, _ = f.do(ctx, Request{}, &call{head: head{Op: opClose}}) // else its node closes it after orphanTime
+	_, _ = f.do(ctx, Request{}, &call{Op: opClose}) // else its node closes it after orphanTime
 	f.fail(ErrClosed)
 }
 

@@ -188,7 +188,7 @@ func ownLogin(ctx context.Context, log *slog.Logger, space Space, path string, d
 // console is in front, it is tty1.
 func Terminals(active string) []string {
 	var list []string
-	for _, name := range strings.Fields(active) {
+	for name := range strings.FieldsSeq(active) {
 		if name == "tty0" {
 			name = "tty1"
 		}

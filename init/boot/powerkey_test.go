@@ -120,7 +120,7 @@ func FuzzPowerKey(f *testing.F) {
 			return
 		}
 		all := new(big.Int)
-		for _, w := range strings.Fields(keys) {
+		for w := range strings.FieldsSeq(keys) {
 			bits, ok := new(big.Int).SetString(w, 16)
 			if !ok || bits.Sign() < 0 || bits.BitLen() > 64 {
 				t.Fatalf("%q was taken", keys)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"ssi/internal/whole"
@@ -187,8 +188,8 @@ func editGrub(menu string, c choice) string {
 	}
 	if c.trial {
 		try := "boot\n"
-		for i := len(loads) - 1; i >= 0; i-- {
-			words := strings.Fields(loads[i])
+		for i, load := range slices.Backward(loads) {
+			words := strings.Fields(load)
 			if i == 0 {
 				words[1] += " panic=10" // a later one has precedence
 			}

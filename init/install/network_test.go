@@ -242,7 +242,7 @@ func TestReadNetworkNamespace(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skipf("skipped: a network namespace needs root: %v", err)
 	}
-	testkit.Must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0", MTU: 1400}, PeerName: "eth1"}))
+	testkit.Must(t, netlink.LinkAdd(&netlink.Veth{Name: "eth0", MTU: 1400, PeerName: "eth1"}))
 	eth0, err := netlink.LinkByName("eth0")
 	testkit.Must(t, err)
 	eth1, err := netlink.LinkByName("eth1")
@@ -263,7 +263,7 @@ func TestReadNetworkNamespace(t *testing.T) {
 	addr(eth1, "2001:db8:1::1/64", 600)
 	gw := netip.MustParseAddr("10.0.0.254")
 	testkit.Must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: eth0.Attrs().Index, Gw: gw.AsSlice(), Protocol: unix.RTPROT_STATIC, Priority: 7}))
-	vlan := &netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Name: "eth0.7", ParentIndex: eth0.Attrs().Index}, VlanId: 7}
+	vlan := &netlink.Vlan{Name: "eth0.7", ParentIndex: eth0.Attrs().Index, VlanId: 7}
 	if err := netlink.LinkAdd(vlan); err != nil {
 		t.Logf("without a VLAN: %v", err)
 	}

@@ -58,9 +58,8 @@ func (c *Call) Params(v any) error {
 		return nil
 	}
 	if err := json.Unmarshal(c.params, v); err != nil {
-		var field *json.UnmarshalTypeError
 		what := ""
-		if errors.As(err, &field) {
+		if field, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 			what = field.Field
 		}
 		return &standard{errorParameter, "parameter", what,

@@ -130,8 +130,7 @@ func TestMistakes(t *testing.T) {
 		{"netboot = true", "f:1:1: ", "a table: [netboot]"},
 	} {
 		_, err := Parse("f", c.text)
-		var e *Error
-		if !errors.As(err, &e) {
+		if _, ok := errors.AsType[*Error](err); !ok {
 			t.Errorf("%q: error %v, want a *Error", c.text, err)
 			continue
 		}
@@ -276,8 +275,7 @@ func FuzzParseJoin(f *testing.F) {
 // keysOf lists the names of all settings; those of tables are dotted.
 func keysOf(typ reflect.Type, prefix string) []string {
 	var keys []string
-	for i := range typ.NumField() {
-		field := typ.Field(i)
+	for field := range typ.Fields() {
 		key := join(prefix, field.Tag.Get("toml"))
 		t := field.Type
 		for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {

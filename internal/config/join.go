@@ -54,7 +54,7 @@ func ParseJoin(from, text string) (Join, error) {
 	for line := range strings.Lines(text) {
 		n++
 		line, _, _ = strings.Cut(line, "#")
-		for _, word := range strings.Fields(line) {
+		for word := range strings.FieldsSeq(line) {
 			switch {
 			case join.Token == "" && strings.HasPrefix(word, TokenPrefix):
 				join.Token = word

@@ -60,8 +60,7 @@ func kinds(typ reflect.Type, value any, path string) []mistake {
 func tableKinds(typ reflect.Type, table map[string]any, path string) []mistake {
 	var all []mistake
 	var names []string
-	for i := range typ.NumField() {
-		field := typ.Field(i)
+	for field := range typ.Fields() {
 		name := field.Tag.Get("toml")
 		names = append(names, name)
 		value, set := table[name]
@@ -105,8 +104,8 @@ func misplaced(name string) string {
 }
 
 func fieldOf(typ reflect.Type, name string) (reflect.StructField, bool) {
-	for i := range typ.NumField() {
-		if field := typ.Field(i); field.Tag.Get("toml") == name {
+	for field := range typ.Fields() {
+		if field.Tag.Get("toml") == name {
 			return field, true
 		}
 	}

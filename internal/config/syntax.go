@@ -82,8 +82,8 @@ func kindOf(typ reflect.Type, name string) reflect.Kind {
 	if field, ok := fieldOf(typ, name); ok {
 		return field.Type.Kind()
 	}
-	for i := range typ.NumField() {
-		if kind := kindOf(typ.Field(i).Type, name); kind != reflect.Invalid {
+	for field := range typ.Fields() {
+		if kind := kindOf(field.Type, name); kind != reflect.Invalid {
 			return kind
 		}
 	}

@@ -27,8 +27,8 @@ func bridge() error {
 			return fmt.Errorf("net namespace: %w", err)
 		}
 		for _, link := range []netlink.Link{
-			&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "probe"}},
-			&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "probe0"}, PeerName: "probe1"},
+			&netlink.Bridge{Name: "probe"},
+			&netlink.Veth{Name: "probe0", PeerName: "probe1"},
 		} {
 			if err := netlink.LinkAdd(link); err != nil {
 				return fmt.Errorf("create a %s: %w", link.Type(), err)

@@ -198,7 +198,7 @@ func (c *Call) state() (state byte, used uint64) {
 	var stat [512]byte
 	n, _ := sys.ReadFileAt(c.desk.ids.dir, fmt.Appendf(nil, "%d/task/%[1]d/stat\x00", c.TID), stat[:])
 	text := stat[:max(n, 0)]
-	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:])
+	fields := proc.StatFields(text)
 	if len(fields) <= stime {
 		return 0, 0
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"iter"
+	"maps"
 	"path"
 	"path/filepath"
 	"slices"
@@ -192,8 +193,6 @@ func (x *Index) Files(keep func(*Module) (path string, ok bool)) map[string][]by
 	files := map[string][]byte{
 		depFile: dep.Bytes(), aliasFile: aliases.Bytes(), softFile: soft.Bytes(), orderFile: order.Bytes(),
 	}
-	for name, b := range x.raw {
-		files[name] = b
-	}
+	maps.Copy(files, x.raw)
 	return files
 }

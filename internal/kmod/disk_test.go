@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -225,14 +226,12 @@ func TestDiskNames(t *testing.T) {
 		dir := filepath.Join(d.Sys, c.dir)
 		name := filepath.Base(dir)
 		files := map[string]string{"size": "2048", "uevent": "MAJOR=8\nMINOR=0\nDEVNAME=" + name + "\n"}
-		for file, text := range c.files {
-			files[file] = text
-		}
+		maps.Copy(files, c.files)
 		for file, text := range files {
 			testkit.WriteFile(t, filepath.Join(dir, file), text, 0o644)
 		}
 		testkit.Must(t, errors.Join(os.MkdirAll(filepath.Join(d.Sys, "class/block"), 0o755), os.Symlink(dir, filepath.Join(d.Sys, "class/block", name)), os.WriteFile(filepath.Join(d.Dev, name), nil, 0o644)))
-		for _, text := range strings.Fields(c.want) {
+		for text := range strings.FieldsSeq(c.want) {
 			s, err := ParseSpec(text)
 			testkit.Must(t, err)
 			if found, ok, _ := d.Find(s); !ok || found.Name != name {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,7 +75,7 @@ func TestLikeStandard(t *testing.T) {
 				synctest.Wait()
 			}
 			compare("after an ending")
-			for i := len(got.contexts) - 1; i >= 0; i-- {
+			for i := range slices.Backward(got.contexts) {
 				got.cancels[i](nil)
 				want.cancels[i](nil)
 			}
@@ -85,8 +86,7 @@ func TestLikeStandard(t *testing.T) {
 }
 
 func TestUnusedContextIsCheap(t *testing.T) {
-	parent, stop := context.WithCancel(context.Background())
-	defer stop()
+	parent := t.Context()
 	if n := testing.AllocsPerRun(100, func() {
 		ctx, cancel := WithTimeout(parent, time.Hour)
 		_, _ = ctx.Err(), ctx.Value(key{})

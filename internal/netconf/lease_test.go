@@ -183,7 +183,7 @@ func FuzzLease(f *testing.F) {
 		if l.Domain != "" && (len(domains) != 1 || domains[0] != l.Domain) {
 			t.Errorf("the domain %q", l.Domain)
 		}
-		for _, line := range strings.Split(strings.TrimSpace(resolvText(append(l.DNS, netip.MustParseAddr("1.1.1.1")), domains)), "\n") {
+		for line := range strings.SplitSeq(strings.TrimSpace(resolvText(append(l.DNS, netip.MustParseAddr("1.1.1.1")), domains)), "\n") {
 			if !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "nameserver ") && !strings.HasPrefix(line, "search ") {
 				t.Errorf("resolv.conf has %q", line)
 			}

@@ -241,7 +241,7 @@ func TestBondAndVLAN(t *testing.T) {
 	testkit.Must(t, err)
 	for kind, link := range map[string]netlink.Link{
 		"bonding": netlink.NewLinkBond(netlink.LinkAttrs{Name: "probe0"}),
-		"8021q":   &netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Name: "probe0", ParentIndex: eth0.Attrs().Index}, VlanId: 7},
+		"8021q":   &netlink.Vlan{Name: "probe0", ParentIndex: eth0.Attrs().Index, VlanId: 7},
 	} {
 		if err := netlink.LinkAdd(link); errors.Is(err, unix.EOPNOTSUPP) {
 			t.Skipf("this kernel has no %s", kind)

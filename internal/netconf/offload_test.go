@@ -31,7 +31,7 @@ func TestMachineLRO(t *testing.T) {
 		runInside(t, vmxnet3())
 		return
 	}
-	card := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}
+	card := &netlink.Device{Name: "eth0"}
 	testkit.Must(t, netlink.LinkSetUp(card))
 	if links, err := LinksWithLRO(); err != nil || !slices.Equal(links, []string{"eth0"}) {
 		t.Fatalf("as the driver leaves it: %q, %v", links, err)

@@ -45,7 +45,7 @@ func virtualAddr(addr netip.Addr, seconds int) *netlink.Addr {
 // Accept makes addrs the addresses for which this machine accepts packets without telling its neighbours. With a life
 // other than 0 the kernel removes them after it, up to two seconds late.
 func Accept(addrs []netip.Addr, life time.Duration) error {
-	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: loopbackIndex, Name: "lo"}}
+	lo := &netlink.Device{Index: loopbackIndex, Name: "lo"}
 	present, err := netlink.AddrList(lo, netlink.FAMILY_ALL)
 	for _, a := range present {
 		if err == nil && isVirtual(a) && !slices.Contains(addrs, prefixOf(a.IPNet).Addr()) {

@@ -27,7 +27,7 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 	if err != nil {
 		return r, false
 	}
-	return parseRelatives(string(b))
+	return parseRelatives(b)
 }
 
 // LogicalRelativesOf is RelativesOf for a daemon, and reports the daemon's own parent as 1. That is ssi's init, which
@@ -59,7 +59,7 @@ func Children(pid int32) (all []int32) {
 func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
 	const threadsAt, statusAt = 20 - 3, 52 - 3 // proc_pid_stat(5)
 	b, _ := File(int(pid), "stat")
-	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	f := StatFields(b)
 	if len(f) <= statusAt || f[0] != "Z" || f[threadsAt] != "1" {
 		return 0, false
 	}
@@ -67,9 +67,16 @@ func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
 	return unix.WaitStatus(status), err == nil
 }
 
-// parseRelatives reads a stat. The name, which may hold anything, ends with the last parenthesis.
-func parseRelatives(s string) (r Relatives, ok bool) {
-	f := strings.Fields(s[strings.LastIndexByte(s, ')')+1:])
+// StatFields returns the fields of /proc/PID/stat that follow the command name, so field n of proc_pid_stat(5) has
+// index n-3. The name may contain any byte, and ends at the last parenthesis. An empty file has no fields.
+func StatFields(stat []byte) []string {
+	_, fields, _ := bytes.CutLast(stat, []byte(")"))
+	return strings.Fields(string(fields))
+}
+
+// parseRelatives parses the contents of /proc/PID/stat.
+func parseRelatives(stat []byte) (r Relatives, ok bool) {
+	f := StatFields(stat)
 	if len(f) < 6 {
 		return r, false
 	}

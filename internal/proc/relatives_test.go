@@ -22,7 +22,7 @@ func TestRelativesOf(t *testing.T) {
 }
 
 func TestParseRelatives(t *testing.T) {
-	if r, ok := parseRelatives("12 (a ) S 7 8) R 33 44 55 66 77 0"); !ok || r != (Relatives{'R', 33, 44, 55, 66, 77}) {
+	if r, ok := parseRelatives([]byte("12 (a ) S 7 8) R 33 44 55 66 77 0")); !ok || r != (Relatives{'R', 33, 44, 55, 66, 77}) {
 		t.Errorf("%+v, %v", r, ok)
 	}
 }
@@ -31,5 +31,5 @@ func FuzzRelatives(f *testing.F) {
 	f.Add("12 (a) b) S 1 12 12 0 -1 0")
 	f.Add(") S 1")
 	f.Add("")
-	f.Fuzz(func(_ *testing.T, s string) { _, _ = parseRelatives(s) })
+	f.Fuzz(func(_ *testing.T, s string) { _, _ = parseRelatives([]byte(s)) })
 }

@@ -72,8 +72,7 @@ func (i Inside) init() (int, error) {
 	tests.Env = append(os.Environ(), i.Env+"=1") // with the variables of the kernel's command line
 	tests.Stdout, tests.Stderr = os.Stdout, os.Stdout
 	err = tests.Run()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode(), nil
 	}
 	return 0, err

@@ -118,7 +118,7 @@ func (t *Target) Reservation() (holder string, registered []string) {
 		if status != 0 {
 			t.machine.t.Fatalf("the target: %s", out)
 		}
-		for _, word := range strings.Fields(strings.ReplaceAll(out, ",", " ")) {
+		for word := range strings.FieldsSeq(strings.ReplaceAll(out, ",", " ")) {
 			if name, ok := strings.CutPrefix(word, iqn); ok {
 				all = append(all, name)
 			}

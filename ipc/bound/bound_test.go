@@ -67,9 +67,9 @@ func TestAwaitAttempts(t *testing.T) {
 		waits bool
 	}{
 		"busy":       {attempt{busy: true}, true},
-		"dialed":     {attempt{setup: &relay.Setup{SetupState: relay.SetupState{Node: 2}}}, true},
+		"dialed":     {attempt{setup: &relay.Setup{Node: 2}}, true},
 		"not dialed": {attempt{setup: &relay.Setup{}}, false},
-		"returned":   {attempt{thread: thread{Call: "connect"}, since: time.Now().Add(-time.Millisecond)}, false},
+		"returned":   {attempt{Call: "connect", since: time.Now().Add(-time.Millisecond)}, false},
 	} {
 		s := &sockets{attempts: attempts{byFile: map[special.File][]*attempt{"file": {&c.attempt}}}}
 		if err := s.awaitAttempts(ctx, "file"); (err != nil) != c.waits {

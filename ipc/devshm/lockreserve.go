@@ -68,8 +68,8 @@ func (q request) listHeld(handle uint64) error {
 	for _, l := range locks {
 		who := lockOwner{l.Owner, l.Flock}
 		if q.s.owners.has(q.Node, func(c claim) bool { return c.Handle == handle && c.Owner == who }) {
-			held = append(held, sys.CFSHeld{Owner: l.Owner, PID: l.Pid, Own: true, CFSLock: sys.CFSLock{
-				Start: int64(l.Start), End: int64(l.End), Flock: l.Flock, Write: lock.Type(l.Type) == lock.Write}})
+			held = append(held, sys.CFSHeld{Owner: l.Owner, PID: l.Pid, Own: true,
+				Start: int64(l.Start), End: int64(l.End), Flock: l.Flock, Write: lock.Type(l.Type) == lock.Write})
 		}
 	}
 	out, err := binary.Append(nil, binary.NativeEndian, held)

@@ -13,7 +13,7 @@ import (
 
 func TestLockShares(t *testing.T) {
 	f := newLockFixture(t)
-	held := &lockRequest{Lock: lock.Lock{Node: 1, Start: 10, End: 20, Type: lock.Write}, uid: 5001}
+	held := &lockRequest{Node: 1, Start: 10, End: 20, Type: lock.Write, uid: 5001}
 	testkit.Must(t, f.set(t.Context(), testFile, held, nil))
 	for n := 0; ; n++ { // on other files, because each request costs as much as its file has locks
 		if _, err := f.table.SetAs(5001, "file "+strconv.Itoa(n), lock.Lock{Node: 1, Type: lock.Read}); err != nil {
@@ -21,7 +21,7 @@ func TestLockShares(t *testing.T) {
 		}
 	}
 	for uid, want := range map[uint32]error{5001: unix.ENOLCK, 5002: nil, 0: nil} {
-		r := &lockRequest{Lock: lock.Lock{Node: 1, Owner: uint64(uid), Type: lock.Read}, uid: uid}
+		r := &lockRequest{Node: 1, Owner: uint64(uid), Type: lock.Read, uid: uid}
 		if uid != 5001 {
 			r.Start, r.End = 1, 1
 		}

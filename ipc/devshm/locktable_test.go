@@ -47,7 +47,7 @@ func newLockFixture(t *testing.T) *lockFixture {
 // expect requests a lock on the whole file without waiting.
 func (f *lockFixture) expect(n id.Node, kind lock.Type, epoch uint64, want error) {
 	f.t.Helper()
-	r := &lockRequest{Lock: lock.Lock{Node: n, End: math.MaxInt64, Type: kind}, epoch: epoch}
+	r := &lockRequest{Node: n, End: math.MaxInt64, Type: kind, epoch: epoch}
 	if err := f.set(f.t.Context(), testFile, r, nil); !errors.Is(err, want) {
 		f.t.Errorf("node %d, type %d, epoch %d: %v, want %v", n, kind, epoch, err, want)
 	}

@@ -22,7 +22,7 @@ type visit struct {
 }
 
 func newVisit(token uint64) *visit {
-	return &visit{stamp: stamp{token: token}, loans: map[coherence.Page]uint64{}}
+	return &visit{token: token, loans: map[coherence.Page]uint64{}}
 }
 
 // receiveAtHome handles a message about o, which is nil if this node has no object of that name.

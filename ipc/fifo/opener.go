@@ -68,9 +68,9 @@ func (o *opener) computes(used int) bool {
 // ticks is utime and stime of a thread: proc_pid_stat(5).
 func ticks(tid int) (sum int) {
 	stat, _ := proc.File(tid, "task/"+strconv.Itoa(tid)+"/stat") // then it has ended
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	fields := proc.StatFields(stat)
 	for _, field := range fields[min(11, len(fields)):min(13, len(fields))] {
-		n, _ := strconv.Atoi(string(field)) // the kernel has written it
+		n, _ := strconv.Atoi(field) // the kernel has written it
 		sum += n
 	}
 	return sum

@@ -1,7 +1,6 @@
 package sysv
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -60,7 +59,7 @@ func startOf(pid int32) string {
 	defer func() { _ = unix.Close(fd) }()
 	const afterName = 19 // the position of starttime in proc_pid_stat(5)
 	stat, _ := proc.File(int(pid), "stat")
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	fields := proc.StatFields(stat)
 	if len(fields) <= afterName || sys.Events(fd, unix.POLLIN) != 0 {
 		return ""
 	}

@@ -50,7 +50,7 @@ type host struct {
 func newHost(t *testing.T, bridge netlink.Link, n id.Node) *host {
 	ns, err := vm.NewNetns()
 	testkit.Must(t, err)
-	h := &host{Netns: ns, t: t, Server: table.Server{Node: n, Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}), Weight: 1}}
+	h := &host{Netns: ns, t: t, Node: n, Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}), Weight: 1}
 	cable := netlink.NewVeth(netlink.NewLinkAttrs())
 	cable.Name, cable.PeerName, cable.PeerNamespace = "eth0", "port"+n.String(), netlink.NsPid(1)
 	h.do(func() error { return netlink.LinkAdd(cable) })
@@ -73,7 +73,7 @@ func (h *host) address(text string) {
 	a, err := netlink.ParseAddr(text)
 	testkit.Must(h.t, err)
 	a.Flags = unix.IFA_F_NODAD
-	h.do(func() error { return netlink.AddrAdd(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}, a) })
+	h.do(func() error { return netlink.AddrAdd(&netlink.Device{Name: "eth0"}, a) })
 }
 
 // serve answers each byte on port 80 with the number of the host, until the machine is off.
@@ -139,7 +139,7 @@ func forwardIPv6(t *testing.T, bridge netlink.Link) {
 	for _, h := range []*host{one, two, three, client} {
 		h.Addr = netip.MustParseAddr("fd00::" + h.Node.String())
 		h.address(h.Addr.String() + "/64")
-		h.do(func() error { return netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}) })
+		h.do(func() error { return netlink.LinkSetUp(&netlink.Device{Name: "lo"}) })
 		if h != client {
 			h.serve()
 			h.do(func() error { return netconf.Accept([]netip.Addr{vip}, 0) })
@@ -151,7 +151,7 @@ func forwardIPv6(t *testing.T, bridge netlink.Link) {
 		t.Cleanup(func() { _ = conn.Close() })
 		return conn
 	}
-	alive, role := func(id.Node) bool { return true }, Role{Channel: Channel{Link: "eth0", SyncID: 60, IPv6: true}}
+	alive, role := func(id.Node) bool { return true }, Role{Link: "eth0", SyncID: 60, IPv6: true}
 	second := two.open(alive, role)
 	role.Directs = true
 	first := one.open(alive, role)
@@ -220,7 +220,7 @@ func forwardIPv4(t *testing.T, bridge netlink.Link) {
 	}
 	dead := id.Node(0)
 	alive := func(n id.Node) bool { return n != dead }
-	directs, follows := Role{Directs: true, Channel: Channel{Link: "eth0", SyncID: 50}}, Role{Channel: Channel{Link: "eth0", SyncID: 50}}
+	directs, follows := Role{Directs: true, Link: "eth0", SyncID: 50}, Role{Link: "eth0", SyncID: 50}
 
 	first, second := one.open(alive, directs), two.open(alive, follows)
 	apply(first, one.Server, two.Server, three.Server)

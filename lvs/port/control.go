@@ -109,9 +109,8 @@ func (s *Service) list(ctx context.Context, p api.PortListParams) (api.PortList,
 		}
 		for _, r := range parts[:min(len(parts), maxRules-len(list.Registered))] {
 			list.Registered = append(list.Registered, api.PortRule{
-				PortRange: api.PortRange{Proto: table.Proto(r.Proto).String(), First: uint16(r.First),
-					Last: uint16(r.Last)},
-				PortTerms: api.PortTerms{Node: id.Node(r.Node), Weight: int(r.Weight), Check: r.Check}})
+				Proto: table.Proto(r.Proto).String(), First: uint16(r.First), Last: uint16(r.Last),
+				Node: id.Node(r.Node), Weight: int(r.Weight), Check: r.Check})
 		}
 	}
 	entries, _, _ := view.List(offersPrefix, 0, "") // the prefix is valid
@@ -130,8 +129,8 @@ func (s *Service) list(ctx context.Context, p api.PortListParams) (api.PortList,
 			listed[service] = true
 			if len(l.Service) > 0 && len(list.Registered) < maxRules {
 				list.Registered = append(list.Registered, api.PortRule{Service: string(l.Service),
-					PortRange: api.PortRange{Proto: service.Proto.String(), First: service.Port, Last: service.Port},
-					PortTerms: api.PortTerms{Node: o.Node.Node, Weight: int(l.Weight)}})
+					Proto: service.Proto.String(), First: service.Port, Last: service.Port,
+					Node: o.Node.Node, Weight: int(l.Weight)})
 			}
 			if len(list.Servers) == maxListed {
 				list.Omitted++

@@ -118,7 +118,7 @@ func TestTable(t *testing.T) {
 func TestLastResort(t *testing.T) {
 	server := func(state member.State, l *portpb.Listener) offer {
 		l.Proto, l.Port, l.Weight = 6, 80, 1
-		return offer{Node: member.Node{State: state}, listeners: []*portpb.Listener{l}}
+		return offer{State: state, listeners: []*portpb.Listener{l}}
 	}
 	drained, left := server(member.Shutdown, &portpb.Listener{}), server(member.Up, &portpb.Listener{Left: true})
 	failing, up := server(member.Up, &portpb.Listener{Failing: true}), server(member.Up, &portpb.Listener{})

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -128,12 +129,7 @@ func (e *events) add(event Event) {
 func (e *events) has(match func(Event) bool) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, event := range e.all {
-		if match(event) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(e.all, match)
 }
 
 // start serves on br0 until the returned function is called.

@@ -297,7 +297,7 @@ func TestClasses(t *testing.T) {
 		if w := strings.Fields(line); len(w) > 0 && w[0] != "base" && w[0] != "fallback" && !slices.Contains(Classes(), w[0]) {
 			t.Errorf("%s in the table is no class", w[0])
 		}
-		for _, w := range strings.Fields(line) {
+		for w := range strings.FieldsSeq(line) {
 			if c, ok := strings.CutPrefix(w, "+"); ok && !slices.Contains(Classes(), c) {
 				t.Errorf("%s is no class", w)
 			}

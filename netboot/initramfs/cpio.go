@@ -33,7 +33,7 @@ type entry struct {
 }
 
 func directory(path string, mode uint64) entry {
-	return entry{Info: cpio.Info{Name: path, Mode: unix.S_IFDIR | mode}}
+	return entry{Name: path, Mode: unix.S_IFDIR | mode}
 }
 
 func regular(path string, mode uint64, open func() (io.ReaderAt, int64, error)) entry {
@@ -45,7 +45,7 @@ func link(path, target string) entry {
 }
 
 func device(path string, mode, major, minor uint64) entry {
-	return entry{Info: cpio.Info{Name: path, Mode: unix.S_IFCHR | mode, Rmajor: major, Rminor: minor}}
+	return entry{Name: path, Mode: unix.S_IFCHR | mode, Rmajor: major, Rminor: minor}
 }
 
 // tree collects entries by their paths.

@@ -177,8 +177,7 @@ func run(check Check, r io.ReaderAt, size int64) error {
 // open opens a regular file; it does not wait for the other end of a pipe.
 func open(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
-	var pe *fs.PathError
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*fs.PathError](err); ok {
 		return nil, pe.Err // the caller names the file
 	}
 	return f, err

@@ -76,7 +76,7 @@ func TestFind(t *testing.T) {
 	server, client := newNetNS(t), newNetNS(t)
 	server.must("link", func() error {
 		hw := mac(1)
-		veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "s0"}, PeerName: "eth0",
+		veth := &netlink.Veth{Name: "s0", PeerName: "eth0",
 			PeerHardwareAddr: net.HardwareAddr(hw[:]), PeerNamespace: netlink.NsFd(client.file.Fd())}
 		if err := netlink.LinkAdd(veth); err != nil {
 			return err

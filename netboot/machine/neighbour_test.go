@@ -22,7 +22,7 @@ func TestKernelNeighbours(t *testing.T) {
 			t.Errorf("unshare: %v", err)
 			return
 		}
-		veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a"}, PeerName: "b"}
+		veth := &netlink.Veth{Name: "a", PeerName: "b"}
 		if err := netlink.LinkAdd(veth); err != nil {
 			t.Errorf("veth: %v", err)
 			return

@@ -102,7 +102,7 @@ func TestSegment(t *testing.T) {
 	testkit.NeedRoot(t, "it makes network namespaces")
 	server, victim, attacker := newNetNS(t), newNetNS(t), newNetNS(t)
 	server.must("bridge", func() error {
-		if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br"}}); err != nil {
+		if err := netlink.LinkAdd(&netlink.Bridge{Name: "br"}); err != nil {
 			return err
 		}
 		bridge, err := netlink.LinkByName("br")
@@ -112,7 +112,7 @@ func TestSegment(t *testing.T) {
 		for i, far := range []*netNS{victim, attacker} {
 			port := fmt.Sprintf("p%d", i)
 			hw := mac(i + 1)
-			veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: port}, PeerName: "eth0",
+			veth := &netlink.Veth{Name: port, PeerName: "eth0",
 				PeerHardwareAddr: net.HardwareAddr(hw[:]), PeerNamespace: netlink.NsFd(far.file.Fd())}
 			if err := netlink.LinkAdd(veth); err != nil {
 				return err

@@ -383,8 +383,7 @@ func (t *Table) info(view registry.View, m *Machine) (api.MachineInfo, error) {
 // infoOf puts together what is known of a machine.
 func infoOf(m *Machine, b Boot, node api.State, now time.Time) api.MachineInfo {
 	info := api.MachineInfo{
-		MachineSpec: api.MachineSpec{Node: m.Node, Name: m.Name, Class: m.Class, Arch: m.Arch, Boot: string(m.Boot),
-			Args: m.Args},
+		Node: m.Node, Name: m.Name, Class: m.Class, Arch: m.Arch, Boot: string(m.Boot), Args: m.Args,
 		State: api.MachineKnown, NodeState: node, Since: m.Since, FirstSeen: m.First,
 		Booted: b.At, Phase: b.Phase, PhaseSince: b.PhaseAt, Text: b.Text, Alarm: b.Alarm,
 	}

@@ -21,7 +21,7 @@ func TestWhich(t *testing.T) {
 	testkit.NeedRoot(t, "it makes network namespaces")
 	server, client := newNetNS(t), newNetNS(t)
 	server.must("bridge", func() error {
-		if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br"}}); err != nil {
+		if err := netlink.LinkAdd(&netlink.Bridge{Name: "br"}); err != nil {
 			return err
 		}
 		bridge, err := netlink.LinkByName("br")
@@ -30,7 +30,7 @@ func TestWhich(t *testing.T) {
 		}
 		for i, port := range []string{"p0", "p1", "p2"} {
 			hw := mac(i + 1)
-			veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: port}, PeerName: "eth" + port[1:],
+			veth := &netlink.Veth{Name: port, PeerName: "eth" + port[1:],
 				PeerHardwareAddr: net.HardwareAddr(hw[:]), PeerNamespace: netlink.NsFd(client.file.Fd())}
 			if err := netlink.LinkAdd(veth); err != nil {
 				return err

@@ -70,7 +70,7 @@ func newBonded(t *testing.T) *bonded {
 			},
 			Links: []initramfs.Link{{Path: "/usr/bin/ssi", Target: "/sbin/ssi"}},
 		}
-		for _, name := range strings.Fields(string(utilities)) {
+		for name := range strings.FieldsSeq(string(utilities)) {
 			if name != "busybox" && !strings.Contains(name, "/") {
 				c.Links = append(c.Links, initramfs.Link{Path: "/bin/" + name, Target: "busybox"})
 			}

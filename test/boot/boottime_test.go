@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/test/harness"
@@ -155,7 +156,7 @@ func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	testkit.Must(t, err)
-	fields := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
+	fields := proc.StatFields(b)
 	var sum time.Duration
 	for _, f := range fields[11:13] { // utime and stime
 		n, err := strconv.Atoi(f)

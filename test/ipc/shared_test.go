@@ -242,7 +242,7 @@ func sharedRolesDie(c *harness.Cluster) {
 	before := strings.Fields(c.Must(1, "sh", "-c", notes))
 	damaged := holds(c, 1, "damaged", other, "attach put 0 1", "get 0 get 4096")
 	guest := holds(c, 3, "guest2", other, "attach put 4096 1", "")
-	for _, fd := range strings.Fields(c.Must(1, "sh", "-c", notes)) {
+	for fd := range strings.FieldsSeq(c.Must(1, "sh", "-c", notes)) {
 		if !slices.Contains(before, fd) {
 			c.Must(1, "sh", "-c", "echo torn >"+last+"/"+fd)
 		}

@@ -40,7 +40,7 @@ END
 		c.WaitMatch(2, "ipcs | grep -c ^0x; ls /dev/shm", "^0\n$")
 	})
 	c.Subtest("stress-ng", func(c *harness.Cluster) {
-		for _, stressor := range strings.Fields("shm shm-sysv sem sem-sysv msg mq") {
+		for stressor := range strings.FieldsSeq("shm shm-sysv sem sem-sysv msg mq") {
 			c.Expect(nil, "cd /tmp; for n in 1 2 3; do onnode $n stress-ng -q --verify -t 3 --"+stressor+" 1 || echo $n: $? & done; wait", "^$")
 		}
 		c.WaitMatch(2, "ipcs | grep -c ^0x; ls /dev/shm", "^0\n$")

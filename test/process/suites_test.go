@@ -146,11 +146,11 @@ func buildPOSIXSuite(t *testing.T, dir string) []string {
 	t.Helper()
 	source := posixSource(t)
 	skip := map[string]bool{}
-	for _, name := range strings.Fields(leftOut) {
+	for name := range strings.FieldsSeq(leftOut) {
 		skip[name] = true
 	}
 	var names, list []string
-	for _, name := range strings.Fields(interfaces) {
+	for name := range strings.FieldsSeq(interfaces) {
 		files, err := filepath.Glob(filepath.Join(source, "conformance/interfaces", name, "[0-9]*-[0-9]*.c"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no programs of %s: %v", name, err)

@@ -61,7 +61,7 @@ func TestMachinesTwoInterconnects(t *testing.T) {
 	// The client is now in a network that node 2 reaches only through a gateway on the first interconnect.
 	o.from = net.IP{198, 51, 100, 9}
 	testkit.Must(t, o.Do(func() error {
-		return netlink.AddrAdd(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}, &netlink.Addr{IPNet: netlink.NewIPNet(o.from)})
+		return netlink.AddrAdd(&netlink.Device{Name: "eth0"}, &netlink.Addr{IPNet: netlink.NewIPNet(o.from)})
 	}))
 	m.Must(m.First, "ip route add 198.51.100.9 dev public && ssi onnode 2 ip route add default via 10.55.0.51")
 	s.cvip(`directors = ["first"]`, `forwarding = "masquerade"`, `gateway = "10.55.0.51"`)

@@ -103,7 +103,7 @@ func TestDatabases(t *testing.T) {
 	clients.Wait()
 	for _, d := range all {
 		var have []int
-		for _, word := range strings.Fields(c.RunLogin(1, "", "sh", "-c", d.all).Stdout) {
+		for word := range strings.FieldsSeq(c.RunLogin(1, "", "sh", "-c", d.all).Stdout) {
 			n, err := strconv.Atoi(word)
 			testkit.Must(t, err)
 			have = append(have, n)

@@ -345,7 +345,7 @@ func TestUpgradeTimes(t *testing.T) {
 	c := harness.StartCFS(t, 3, roomy, harness.WithProfile("lan"))
 	dir := releases(c, "", 1)
 	t.Log("without an upgrade:", loaded(c, "0.01", func() { c.Script(1, "sleep 5") }))
-	for _, letter := range strings.Fields("B A B A B") {
+	for letter := range strings.FieldsSeq("B A B A B") {
 		t.Log(loaded(c, "0.01", func() { t.Log(c.Script(1, "ssi upgrade "+dir+"/"+letter+" | grep after")) }))
 		rolesRun(c, letter, 1, 2, 3)
 	}

@@ -64,7 +64,7 @@ func newWorld(seed uint64, nodes, cpus int) *world {
 		n := id.Node(i + 1)
 		w.nodes = append(w.nodes, &machine{balancer: New(n), phase: w.rand.IntN(lookStep),
 			epoch: time.Unix(w.rand.Int64N(1<<32), 0),
-			Load:  Load{Node: n, CPUs: cpus, Speed: 1000, MemTotal: 64 << 30, MemAvailable: 32 << 30}})
+			Node:  n, CPUs: cpus, Speed: 1000, MemTotal: 64 << 30, MemAvailable: 32 << 30})
 	}
 	w.report()
 	return w
@@ -78,7 +78,7 @@ func (w *world) now(m *machine) time.Time { return m.epoch.Add(w.time()) }
 func (w *world) start(on int, work time.Duration) *job {
 	w.lastPID++
 	m := w.nodes[on]
-	j := &job{Task: Task{PID: w.lastPID, Threads: 1, Bytes: 2 << 20}, home: m.Node, born: w.time(), work: work,
+	j := &job{PID: w.lastPID, Threads: 1, Bytes: 2 << 20, home: m.Node, born: w.time(), work: work,
 		leftAt: map[id.Node]time.Duration{}}
 	if w.placing {
 		p := m.chooser.Choose(w.table(m), m.Node, w.now(m))

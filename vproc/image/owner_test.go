@@ -8,14 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
-	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/vproc/inject"
 )
 
 func TestRestrict(t *testing.T) {
 	const resources = 16
-	user := &Rights{Credentials: sys.Credentials{UID: 5, GID: 6, Groups: []uint32{7, 8}}, Bounding: 3, NoNewPrivs: true,
+	user := &Rights{UID: 5, GID: 6, Groups: []uint32{7, 8}, Bounding: 3, NoNewPrivs: true,
 		Nice: 4, Limits: slices.Repeat([]proc.Rlimit{{Max: 18}}, resources), LoginUser: new(uint32(5))}
 	schedule := func(attr unix.SchedAttr) func(*Process) {
 		return func(p *Process) { p.Threads[1].Scheduling = inject.Bytes(attr) }

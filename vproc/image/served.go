@@ -1,7 +1,6 @@
 package image
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -84,10 +83,10 @@ func (s *Snapshot) justForked(pid int) bool {
 	const startField = 19 // after the name: proc_pid_stat(5)
 	var now unix.Timespec
 	stat, _ := proc.File(pid, "stat")
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	fields := proc.StatFields(stat)
 	if len(fields) <= startField || unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) != nil {
 		return true // it has ended
 	}
-	start, _ := strconv.ParseInt(string(fields[startField]), 10, 64) // the kernel has written it
-	return string(fields[1]) == strconv.Itoa(s.p.PID) && time.Duration(now.Nano())-time.Duration(start)*tick < young
+	start, _ := strconv.ParseInt(fields[startField], 10, 64) // the kernel has written it
+	return fields[1] == strconv.Itoa(s.p.PID) && time.Duration(now.Nano())-time.Duration(start)*tick < young
 }

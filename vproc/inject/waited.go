@@ -47,7 +47,7 @@ func asleepOf(tid int) asleep {
 	const processorAt = 39 - 3 // proc_pid_stat(5)
 	l := lastRunOf(tid)
 	stat, _ := proc.File(tid, "stat")
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	f := proc.StatFields(stat)
 	if len(f) <= processorAt || f[0] != "S" {
 		return asleep{}
 	}

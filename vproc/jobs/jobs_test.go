@@ -7,14 +7,13 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
-	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
 func TestDivide(t *testing.T) {
 	const tty = 34816
 	process := func(pid, parent, session int32, name string, change func(*Process)) Process {
-		p := Process{PID: pid, Name: name, Relatives: proc.Relatives{Parent: parent, Group: pid, Session: session}}
+		p := Process{PID: pid, Name: name, Parent: parent, Group: pid, Session: session}
 		if change != nil {
 			change(&p)
 		}

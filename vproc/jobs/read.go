@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"bytes"
 	"fmt"
 	"net/netip"
 	"os"
@@ -50,8 +49,8 @@ func startTime(pid int32) time.Time {
 	const tick = 10 * time.Millisecond // its unit, and the most by which the times of files are behind
 	stat, _ := proc.File(int(pid), "stat")
 	var ticks int64
-	if f := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(f) > startField { // otherwise it has exited
-		ticks, _ = strconv.ParseInt(string(f[startField]), 10, 64) // the kernel has written it
+	if f := proc.StatFields(stat); len(f) > startField { // otherwise it has exited
+		ticks, _ = strconv.ParseInt(f[startField], 10, 64) // the kernel has written it
 	}
 	return time.Now().Add(time.Duration(ticks-1)*tick - sys.Boottime())
 }

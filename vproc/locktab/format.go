@@ -34,7 +34,7 @@ func devicesOf(mounts []proc.Mount, shared []string) devices {
 func parseLocks(text string, on devices) (locks []api.FileLock) {
 	for line := range strings.Lines(text) {
 		for mount, device := range on {
-			l := api.FileLock{Mount: mount, CFSLock: api.CFSLock{End: math.MaxInt64}}
+			l := api.FileLock{Mount: mount, End: math.MaxInt64}
 			var number, pid int
 			var kind, mode, end string
 			_, err := fmt.Sscanf(line, "%d: %s ADVISORY %s %d "+device+":%d %d %s",

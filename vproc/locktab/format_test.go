@@ -17,9 +17,9 @@ const kernelLocks = `1: FLOCK  ADVISORY  WRITE 7 00:2a:12 0 EOF
 
 func TestParseLocks(t *testing.T) {
 	want := []api.FileLock{
-		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{End: math.MaxInt64, PID: 7, Write: true, Flock: true}},
-		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{Start: 3, End: 9, PID: 7}},
-		{Mount: "/", Inode: 12, CFSLock: api.CFSLock{Start: 10, End: math.MaxInt64, Write: true}},
+		{Mount: "/", Inode: 12, End: math.MaxInt64, PID: 7, Write: true, Flock: true},
+		{Mount: "/", Inode: 12, Start: 3, End: 9, PID: 7},
+		{Mount: "/", Inode: 12, Start: 10, End: math.MaxInt64, Write: true},
 	}
 	if got := parseLocks(kernelLocks, devices{"/": "00:2a"}); !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
@@ -28,12 +28,12 @@ func TestParseLocks(t *testing.T) {
 
 func TestAppendLocks(t *testing.T) {
 	locks := []api.FileLock{
-		{Mount: "/", Inode: 5, Waiting: true, CFSLock: api.CFSLock{End: math.MaxInt64, PID: 1, Write: true}},
-		{Mount: "/", Inode: 5, CFSLock: api.CFSLock{End: 9, PID: 1}},
-		{Mount: "/", Inode: 5, CFSLock: api.CFSLock{Start: 3, End: 4, PID: 2}},
-		{Mount: "/", Inode: 5, CFSLock: api.CFSLock{Start: 6, End: 6, PID: 3}},
-		{Mount: "/", Inode: 6, Waiting: true, CFSLock: api.CFSLock{PID: 4, Write: true}},
-		{Mount: "/unmounted", Inode: 5, CFSLock: api.CFSLock{PID: 5}},
+		{Mount: "/", Inode: 5, Waiting: true, End: math.MaxInt64, PID: 1, Write: true},
+		{Mount: "/", Inode: 5, End: 9, PID: 1},
+		{Mount: "/", Inode: 5, Start: 3, End: 4, PID: 2},
+		{Mount: "/", Inode: 5, Start: 6, End: 6, PID: 3},
+		{Mount: "/", Inode: 6, Waiting: true, PID: 4, Write: true},
+		{Mount: "/unmounted", Inode: 5, PID: 5},
 	}
 	const want = kernelLocks + `5: POSIX  ADVISORY  READ 1 00:2a:5 0 9
 6: POSIX  ADVISORY  READ 2 00:2a:5 3 4

@@ -49,7 +49,7 @@ func (co *Coordinator) SaveJob(ctx context.Context, call *api.Call, in api.Check
 	if err != nil {
 		return err
 	}
-	m := &source{order: order{MigrateProcess: api.MigrateProcess{PID: in.PID}, By: call.Peer}}
+	m := &source{PID: in.PID, By: call.Peer}
 	m.Filters = own.Filters + 1
 	if err := co.findMounts(&m.order); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (co *Coordinator) SaveJob(ctx context.Context, call *api.Call, in api.Check
 // RestartJob serves the method api.ProcessRestart. rights is nil for root.
 func (co *Coordinator) RestartJob(ctx context.Context, call *api.Call, in api.RestartJob, key []byte,
 	rights *image.Rights, homes *adoption.Service) error {
-	caller := order{MigrateProcess: api.MigrateProcess{PID: id.PID(call.Peer.PID)}}
+	caller := order{PID: id.PID(call.Peer.PID)}
 	if err := co.findMounts(&caller); err != nil {
 		return err
 	}

@@ -102,7 +102,7 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 		}
 		return call.Reply(api.Migrated{With: all})
 	}
-	m := &source{order: order{MigrateProcess: in, By: call.Peer}}
+	m := &source{MigrateProcess: in, By: call.Peer}
 	if err := co.migrate(ctx, m); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", in.PID, err)
 	}
@@ -127,7 +127,7 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.
 	}
 	var g group
 	for _, pid := range pids {
-		m := &source{order: order{MigrateProcess: in, By: by, NoPrecopy: true, Addresses: addresses}}
+		m := &source{MigrateProcess: in, By: by, NoPrecopy: true, Addresses: addresses}
 		m.PID, m.With = pid, nil
 		if err := co.check(m); err == nil {
 			g = append(g, m)
@@ -237,7 +237,7 @@ func (co *Coordinator) check(m *source) error {
 // Fixed returns an error if even root cannot migrate a process, because it is pinned or outside the process space. It
 // has no side effects.
 func (co *Coordinator) Fixed(pid id.PID) error {
-	o := order{MigrateProcess: api.MigrateProcess{PID: pid}}
+	o := order{PID: pid}
 	if err := co.findMounts(&o); err != nil {
 		return err
 	}

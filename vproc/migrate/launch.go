@@ -34,7 +34,7 @@ func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names
 
 // Level migrates a running process for load levelling. Unlike Move, it refuses to change the type of an open file.
 func (co *Coordinator) Level(ctx context.Context, pid id.PID, to id.Node) error {
-	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Levelled: true}
+	order := order{PID: pid, To: to, Levelled: true}
 	return co.migrate(ctx, &source{order: order})
 }
 

@@ -76,7 +76,7 @@ func (co *Coordinator) noteFailures(g group) {
 	co.c.Lock.Lock()
 	defer co.c.Lock.Unlock()
 	for _, m := range g {
-		f := &failure{Session: protocol.Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode}}
+		f := &failure{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode}
 		co.failures = append(co.failures[max(len(co.failures)+1-maxFailures, 0):], f)
 	}
 }

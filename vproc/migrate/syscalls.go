@@ -81,7 +81,7 @@ func (co *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal 
 		}
 		g := group{m}
 		for _, child := range image.Inheritors(int(m.PID)) {
-			order := order{MigrateProcess: api.MigrateProcess{PID: id.PID(child), To: to}, By: by, NoPrecopy: true}
+			order := order{PID: id.PID(child), To: to, By: by, NoPrecopy: true}
 			if c := (&source{order: order}); len(g) < maxGroupSize && co.check(c) == nil {
 				g = append(g, c)
 			}
@@ -99,7 +99,7 @@ func (co *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
 func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
 	move func(context.Context, *source) error) unix.Errno {
 	answer := make(chan unix.Errno, 2)
-	m := &source{order: order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
+	m := &source{PID: pid, To: to, Call: c,
 		interrupted: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
 	if !co.c.Go(func() {
 		err := move(co.lifetime, m)
@@ -193,7 +193,7 @@ const gotoTimeout = 2 * time.Second
 // Goto serves a write to /proc/PID/goto. A slow migration returns EINPROGRESS and continues. A process that writes its
 // own file migrates after closing it.
 func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
-	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
+	order := order{PID: pid, To: to, By: api.Peer{UID: uid}}
 	if err := co.check(&source{order: order}); err != nil {
 		return ErrnoOf(err)
 	}
@@ -235,12 +235,12 @@ func MayMove(pid id.PID, by api.Peer) error {
 		strings.HasPrefix(string(proc.Field(status, "Uid")), fmt.Sprint(by.UID, "\t")) {
 		return nil
 	}
-	return (&order{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).checkPermission()
+	return (&order{PID: pid, By: by}).checkPermission()
 }
 
 // Move migrates a local process on behalf of a user.
 func (co *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
-	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
+	order := order{PID: pid, To: to, By: by}
 	return co.migrate(ctx, &source{order: order})
 }
 

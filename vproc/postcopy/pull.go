@@ -87,7 +87,7 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 
 // newPull takes the record.
 func (s *Service) newPull(l label, rec *record) *Pull {
-	p := &Pull{label: l, s: s, record: rec, fetch: fetch{idle: make(chan struct{}, 1), touched: touchedChunks{}}}
+	p := &Pull{label: l, s: s, record: rec, idle: make(chan struct{}, 1), touched: touchedChunks{}}
 	p.ctx, p.end = context.WithCancelCause(s.ctx)
 	return p
 }

@@ -36,7 +36,7 @@ func rewriteStat(b []byte, shift int64) []byte {
 	out := make([]byte, 0, len(b)+8)
 	out = append(out, b[:end+1]...)
 	field := 3
-	for _, f := range bytes.Fields(b[end+1:]) {
+	for f := range bytes.FieldsSeq(b[end+1:]) {
 		out = append(out, ' ')
 		switch field {
 		case statPPID:

@@ -65,7 +65,7 @@ func BenchmarkListThreeNodes(b *testing.B) {
 func BenchmarkSignalOtherNode(b *testing.B) {
 	n := newNode(b, 2)
 	who := sys.Identity{UID: 4242, EUID: 4242, GID: 4242, EGID: 4242}
-	ts := []target{{ProcessTarget: api.ProcessTarget{PID: 1}}}
+	ts := []target{{PID: 1}}
 	for b.Loop() {
 		if _, err := n.reader.signal(who, ts, 0); err != nil {
 			b.Fatal(err)

@@ -142,8 +142,8 @@ func targetMessages(ts []target) []*Target {
 func targets(ms []*Target) []target {
 	out := make([]target, len(ms))
 	for i, m := range ms {
-		out[i] = target{report: m.GetReport(), group: id.PID(m.GetGroup()), ProcessTarget: api.ProcessTarget{
-			PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks(), Surrogate: m.GetSurrogate()}}
+		out[i] = target{report: m.GetReport(), group: id.PID(m.GetGroup()),
+			PID: id.PID(m.GetPid()), StartTicks: m.GetStartTicks(), Surrogate: m.GetSurrogate()}
 	}
 	return out
 }

@@ -138,7 +138,7 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 		}
 		for i, all := range reports {
 			for _, pid := range place.Missed(all...) {
-				member := target{ProcessTarget: api.ProcessTarget{PID: pid}, group: -ts[i].PID}
+				member := target{PID: pid, group: -ts[i].PID}
 				owner := l.owner(ctx, 0, pid)
 				next[owner] = append(next[owner], step{member, i, place.Search{First: owner}})
 			}

@@ -1,12 +1,12 @@
 package proctab
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -23,6 +23,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
@@ -116,9 +117,7 @@ func start(t testing.TB, more map[id.Node]Service) (dial func() *api.Client) {
 	t.Helper()
 	f := &fakeCluster{self: 1, nodes: []id.Node{1}, there: map[id.Node]*fakeNode{}}
 	servers := map[id.Node]Service{2: newNode(t, 2), 3: newNode(t, 3)}
-	for n, s := range more {
-		servers[n] = s
-	}
+	maps.Copy(servers, more)
 	for n, service := range servers {
 		f.there[n] = newFakeNode(service)
 		f.nodes = append(f.nodes, n)
@@ -177,7 +176,7 @@ func sleeper(t testing.TB, uid uint32) *exec.Cmd {
 	testkit.Eventually(t, "it sleeps", func() bool {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", cmd.Process.Pid))
 		testkit.Must(t, err)
-		fields := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+		fields := proc.StatFields(b)
 		return fields[0] == "S" && fields[21] != "0" // state and rss of proc_pid_stat(5)
 	})
 	return cmd

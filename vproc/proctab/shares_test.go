@@ -23,7 +23,7 @@ func TestScanShares(t *testing.T) {
 		if err == nil {
 			return func() { r.put(uid, s) }
 		}
-		e, _ := r.one(sys.Identity{EUID: uid}, target{ProcessTarget: api.ProcessTarget{PID: id.PID(os.Getpid()), StartTicks: 1}}, place.Moves{}, nil)
+		e, _ := r.one(sys.Identity{EUID: uid}, target{PID: id.PID(os.Getpid()), StartTicks: 1}, place.Moves{}, nil)
 		if !errno.Is(err, errno.Full) || e != unix.EAGAIN {
 			t.Errorf("one scan too many: %v; a signal: %v", err, e)
 		}

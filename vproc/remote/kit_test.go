@@ -286,7 +286,7 @@ func newWorld(t testing.TB) *world {
 	testkit.Must(t, err)
 	testkit.Must(t, os.Chmod(dir, 0o711))
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	w := &world{t: t, dir: dir, peers: &peers{link: link{node: 2, socket: socketOf(dir, 2)}}}
+	w := &world{t: t, dir: dir, peers: &peers{node: 2, socket: socketOf(dir, 2)}}
 	testkit.Must(t, useWindow(1))
 	wantHome(t, 2, dir)
 	w.open()

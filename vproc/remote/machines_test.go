@@ -17,6 +17,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
@@ -297,7 +298,7 @@ func (w *machines) field(n id.Node, pid, number int) string {
 	w.t.Helper()
 	var text string
 	w.do(n, "Read", fmt.Sprintf("/proc/%d/stat", pid), &text)
-	f := strings.Fields(text[strings.LastIndexByte(text, ')')+1:])
+	f := proc.StatFields([]byte(text))
 	if len(f) < number-2 || f[0] == "Z" {
 		return ""
 	}

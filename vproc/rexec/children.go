@@ -65,7 +65,7 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 		// A mirror may have exited since the dump. Mirrors that a restart of rexecd has killed are not reported.
 		local := h.host.isHome(pid)
 		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID && (local || h.departed) {
-			childEvent{childStatus: childStatus{PID: pid}}.send(h.write)
+			childEvent{PID: pid}.send(h.write)
 		} else if ws, exited := proc.Zombie(pid); exited && !local && h.departed {
 			childEvent{childStatus: childStatus{pid, ws}}.send(h.write)
 		}

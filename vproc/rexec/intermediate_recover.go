@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"errors"
+	"maps"
 
 	"golang.org/x/sys/unix"
 
@@ -81,9 +82,7 @@ func (it *intermediateTable) findInherited(commands []*command, restoring func(i
 	}
 	it.mu.Lock()
 	defer it.mu.Unlock()
-	for pid, r := range found {
-		it.byPID[pid] = r
-	}
+	maps.Copy(it.byPID, found)
 	return found
 }
 

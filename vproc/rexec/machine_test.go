@@ -409,8 +409,8 @@ func childrenOf(parent int) (kids []string) {
 		if err != nil {
 			continue
 		}
-		f := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		if len(f) > 1 && string(f[1]) == strconv.Itoa(parent) {
+		f := proc.StatFields(b)
+		if len(f) > 1 && f[1] == strconv.Itoa(parent) {
 			kids = append(kids, e.Name())
 		}
 	}

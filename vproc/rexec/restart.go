@@ -33,7 +33,7 @@ func (s *Server) RightsOf(call *api.Call) (*image.Rights, error) {
 		return nil, err
 	}
 	p := peer.Privileges
-	u := &image.Rights{Credentials: sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
+	u := &image.Rights{UID: peer.UID, GID: peer.GID, Groups: peer.Groups,
 		Inheritable: p.Inheritable, Bounding: p.Bounding, NoNewPrivs: p.NoNewPrivs}
 	req, err := &protocol.Request{}, u.ReadAttributes(int(peer.PID))
 	if err == nil {

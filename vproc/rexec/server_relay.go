@@ -444,8 +444,7 @@ func (r *relay) connectionError(err error) *Failure {
 		e.Text += " (while " + r.name + " ran on node " + r.node.String() + ")"
 		return &Failure{Status: r.failure.Status, Err: &e}
 	}
-	var e *errno.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*errno.Error](err); ok {
 		return protocol.Failf(e.Kind, r.node, "connection lost while %s ran there: %s", r.name, e.Text)
 	}
 	return protocol.Failf(errno.Unavailable, r.node, "the connection was lost while %s ran there", r.name)

@@ -335,8 +335,8 @@ func (s *server) enterView(spec *proc.Spec) (back func(), f *proc.Failure) {
 func (s *server) impose(spec *proc.Spec) (restore func(), f *proc.Failure) {
 	var undo []func()
 	restore = func() {
-		for i := len(undo) - 1; i >= 0; i-- {
-			undo[i]()
+		for _, u := range slices.Backward(undo) {
+			u()
 		}
 	}
 	unix.Umask(int(spec.Umask)) // nothing else here makes files: it may stay

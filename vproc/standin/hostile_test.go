@@ -18,8 +18,7 @@ func TestStopped(t *testing.T) {
 	c := k.create(shell(home(40001, 40001), "read x"))
 	testkit.Must(t, unix.Kill(40000, unix.SIGSTOP))
 	_, err := k.try(shell(home(40002, 40002), "true"))
-	var u *Unplaceable
-	if !errors.As(err, &u) {
+	if _, ok := errors.AsType[*Unplaceable](err); !ok {
 		t.Fatalf("with a parent that is stopped: %v", err)
 	}
 	if k.m.StandIn(40000) || unix.Kill(40002, 0) != unix.ESRCH {

@@ -352,8 +352,7 @@ func TestNoPlace(t *testing.T) {
 		"session": shell(session, "true"), "session of no node": shell(none, "true"), "view": view, "too long": long,
 	} {
 		_, err := k.try(s)
-		var u *Unplaceable
-		if !errors.As(err, &u) {
+		if _, ok := errors.AsType[*Unplaceable](err); !ok {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

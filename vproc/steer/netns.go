@@ -166,7 +166,7 @@ func readTap(fd int, buffer []byte) (packet, error) {
 
 func setRoutes() error {
 	const ethernet = 1500
-	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	lo := &netlink.Device{Index: 1}
 	if err := netlink.LinkSetUp(lo); err != nil {
 		return fmt.Errorf("set up the loopback interface: %w", err)
 	}
@@ -187,7 +187,7 @@ func (n *netns) setSource(source netip.Addr) (err error) {
 	if source == n.source {
 		return nil
 	}
-	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	lo := &netlink.Device{Index: 1}
 	addressOf := func(a netip.Addr) *netlink.Addr {
 		return &netlink.Addr{IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(128, 128)},
 			Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}

@@ -130,7 +130,7 @@ func (l ledger) entryOf(p process) entry {
 	if e, ok := l.load(int(p.PID)); ok && e.Of == p {
 		return e
 	}
-	return entry{head: head{Of: p}}
+	return entry{Of: p}
 }
 
 func (l ledger) store(e *entry) error {

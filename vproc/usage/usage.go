@@ -1,11 +1,9 @@
 package usage
 
 import (
-	"bytes"
 	"cmp"
 	"os"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -62,7 +60,7 @@ const statMinorFaults, statMajorFaults, statUser, statStart = 10, 12, 14, 22
 // statOf is the numbers up to statStart.
 func statOf(pid int) (numbers [statStart + 1]int64, err error) {
 	stat, err := proc.File(pid, "stat")
-	for i, field := range strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) {
+	for i, field := range proc.StatFields(stat) {
 		if n := i + 3; n < len(numbers) {
 			numbers[n], _ = strconv.ParseInt(field, 10, 64) // but for its state
 		}

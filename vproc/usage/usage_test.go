@@ -234,7 +234,7 @@ func TestEntryOfAnEarlierProcess(t *testing.T) {
 	p, err := processOf(os.Getpid())
 	testkit.Must(t, err)
 	p.Life--
-	testkit.Must(t, l.store(&entry{head: head{Of: p, More: Account{Own: used()}}}))
+	testkit.Must(t, l.store(&entry{Of: p, More: Account{Own: used()}}))
 	if more, has := l.uncounted(os.Getpid()); has {
 		t.Errorf("%+v", more)
 	}

@@ -251,7 +251,7 @@ func (s *site) roles(n id.Node) (map[string]int, error) {
 		if err != nil {
 			return err
 		}
-		for _, f := range strings.Fields(string(b)) {
+		for f := range strings.FieldsSeq(string(b)) {
 			line, err := os.ReadFile("/proc/" + f + "/cmdline")
 			if err != nil {
 				continue // it ended
