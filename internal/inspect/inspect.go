@@ -28,7 +28,7 @@ const (
 
 // Inspector has the loaded programs. It is safe for concurrent use.
 type Inspector struct {
-	descriptors, holders, mappings, mappedFiles, ports int
+	descriptors, holders, mappings, mappedFiles, ports, settings int
 
 	mu     sync.Mutex // guards the content of filter, aio, queues and events
 	filter *ebpf.Map
@@ -51,6 +51,7 @@ func Load() (*Inspector, error) {
 	in.holders = a.load("task", a.holders(in.filter.FD()))
 	in.descriptors, in.mappings = a.load("task_file", a.descriptors()), a.load("task_vma", a.mappings())
 	in.mappedFiles, in.ports = a.load("task_vma", a.mappedFiles()), a.loadPorts()
+	in.settings = a.load("task_file", a.settings())
 	if err = a.err; err == nil {
 		err = in.checkFlags()
 	}
@@ -64,7 +65,8 @@ func Load() (*Inspector, error) {
 // Close unloads the programs. in may be nil.
 func (in *Inspector) Close() {
 	if in != nil {
-		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles, in.ports} {
+		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles, in.ports,
+			in.settings} {
 			_ = unix.Close(program)
 		}
 		_, _ = in.filter.Close(), in.aio.Close()

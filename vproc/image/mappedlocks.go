@@ -25,21 +25,23 @@ import (
 // However, if the process has taken a lock that none of its descriptors holds, and no other process can hold it, then
 // the mapping does.
 
-// takeMappedLocks finds the locks that only a mapping holds. It passes over the private mappings of programs and
-// libraries, which are many, and whose loaders take no locks.
+// takeMappedLocks finds the locks that only a mapping holds. It passes over the programs and libraries on CFS,
+// which are many and slow to ask, and whose loaders take no locks. Each has several private mappings, one with code.
 func (s *Snapshot) takeMappedLocks() error {
-	programs, done := map[uint32]bool{}, map[uint32]bool{0: true}
+	hasCode, count, done := map[uint32]bool{}, map[uint32]int{}, map[uint32]bool{0: true}
 	for _, a := range s.areas {
-		programs[a.Inode] = programs[a.Inode] || a.has("ex")
+		hasCode[a.Inode] = hasCode[a.Inode] || a.has("ex")
+		count[a.Inode]++
 	}
 	kernel := sync.OnceValues(kernelLocks)
 	for _, a := range s.areas {
-		if done[a.Inode] || programs[a.Inode] && !a.has("ms") {
+		if done[a.Inode] || s.cfs[s.Inodes[a.Inode-1].Device] && hasCode[a.Inode] && count[a.Inode] > 1 &&
+			!a.has("ms") {
 			continue
 		}
 		done[a.Inode] = true
 		held, err := s.locksOn(a, kernel)
-		if err == nil {
+		if err == nil && len(held) > 0 && s.isReachable(a) {
 			err = s.takeLocksOf(a, held)
 		}
 		if err != nil {
@@ -52,9 +54,11 @@ func (s *Snapshot) takeMappedLocks() error {
 // locksOn returns the locks of this node on the file of an area. kernel is kernelLocks.
 func (s *Snapshot) locksOn(a area, kernel func() (string, error)) ([]sys.CFSHeld, error) {
 	switch in := s.Inodes[a.Inode-1]; {
-	case in.Unlinked || in.Object != "" || in.Alias != "":
+	case in.Object != "" || len(in.ShmLabel) > 0 || in.Alias != "" && !s.cfs[in.Device]: // shared by iod
 		return nil, nil
-	case !s.cfs[in.Device] && (a.unlocked || s.keeper != nil && a.has("sh")): // checkWritten refuses the latter
+	case !s.cfs[in.Device] && a.unlocked:
+		return nil, nil
+	case !s.cfs[in.Device] && s.keeper != nil && a.has("sh") && !in.Unlinked: // checkWritten refuses it
 		return nil, nil
 	case !s.cfs[in.Device]:
 		text, err := kernel()
@@ -65,6 +69,17 @@ func (s *Snapshot) locksOn(a area, kernel func() (string, error)) ([]sys.CFSHeld
 		return nil, nil
 	}
 	return held, err
+}
+
+// isReachable reports whether anyone could try to lock the file of an area, and so notice the loss of a lock.
+func (s *Snapshot) isReachable(a area) bool {
+	in := s.Inodes[a.Inode-1]
+	if !in.Unlinked || in.Shared || slices.ContainsFunc(s.Files, func(f *File) bool { return f.Inode == a.Inode }) {
+		return true
+	}
+	return s.set != nil && slices.ContainsFunc(s.set.files, func(f *commonFile) bool {
+		return f.link == string(in.Path)
+	})
 }
 
 // takeLocksOf carries a flock of the process that only an area holds. It fails if the area may hold another lock.
@@ -78,7 +93,8 @@ func (s *Snapshot) takeLocksOf(a area, held []sys.CFSHeld) error {
 			}
 		}
 	}
-	movable := s.keeper == nil || s.cfs[s.Inodes[a.Inode-1].Device]
+	in := s.Inodes[a.Inode-1]
+	movable := !in.Unlinked && (s.keeper == nil || s.cfs[in.Device])
 	for _, h := range held {
 		own, i := h.PID == uint32(s.p.PID), slices.Index(described, h.CFSLock)
 		switch {

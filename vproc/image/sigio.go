@@ -18,9 +18,9 @@ import (
 
 const errAsync = "it uses signal-driven I/O (O_ASYNC)"
 
-// takeOwner needs f.own and f.stat. It saves two calls for a regular file, which sends signals only for a lease.
+// takeOwner needs f.own.
 func (f *openFile) takeOwner() error {
-	if f.Flags&unix.O_PATH != 0 || f.stat.Mode&unix.S_IFMT == unix.S_IFREG && f.Flags&unix.O_ASYNC == 0 {
+	if f.Flags&unix.O_PATH != 0 {
 		return nil
 	}
 	kind, pid, err1 := sys.Owner(f.own)

@@ -83,6 +83,28 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	return err
 }
 
+// checkSocketSettings fails if a socket that will be made again has a setting that cannot be read. Only an Inspector
+// can detect that.
+func (s *Snapshot) checkSocketSettings() error {
+	byProcess := map[int]map[int]string{} // queued descriptors are held by this process
+	for _, f := range s.open {
+		if s.survey.inspector == nil || !isSocket(f) || f.Stream != 0 {
+			continue
+		}
+		if byProcess[f.pid] == nil {
+			found, err := s.survey.inspector.SocketSettings(f.pid)
+			if err != nil {
+				return fmt.Errorf("%s: %w", f, err)
+			}
+			byProcess[f.pid] = found
+		}
+		if name := byProcess[f.pid][f.fd]; name != "" {
+			return fmt.Errorf("%s: the socket has %s, which cannot be saved or migrated", f, name)
+		}
+	}
+	return nil
+}
+
 // peekChecker is a Keeper that remembers earlier snapshots; see steer.Departure.CheckPeek.
 type peekChecker interface {
 	CheckPeek(fd int, messages []usock.Message) error

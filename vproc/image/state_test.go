@@ -38,6 +38,7 @@ func TestStateIsRestored(t *testing.T) {
 			"own namespaces": 1, "epoll in flight": 1, "files of an exited process": 5, "directory of an exited process": 5,
 			"protection keys": 5, "NUMA policies": 5, "modes of a thread": 5, "future locks": 5, "signal-driven pipe": 5,
 			"signal-driven inotify": 5, "removed directory": 5, "lock of a mapping": 5, "AIO contexts": 5,
+			"lock of an executable mapping": 5, "lock that nobody can see": 1, "owner of a file": 5,
 		} {
 			t.Run(state, func(t *testing.T) {
 				s := start(t, state)
@@ -72,6 +73,7 @@ func TestStateIsRefused(t *testing.T) {
 			"foreign namespace":               "a namespace that the process is not in",
 			"AIO request":                     "it has 1 AIO requests in flight",
 			"watched directory":               "F_NOTIFY",
+			"lock of an unlinked mapping":     "a lock that cannot be carried",
 			"lock of a sibling":               "may share the lock",
 			"lock of two mappings":            "the mapping that holds the lock is not known",
 		} {
@@ -83,6 +85,17 @@ func TestStateIsRefused(t *testing.T) {
 			})
 		}
 	})
+}
+
+func TestUnreadableSocketOptionIsRefused(t *testing.T) {
+	s := startSubject(t, compile(t, "state"), "unreadable socket option", t.TempDir())
+	var err error
+	s.inspector, err = inspect.Load()
+	testkit.Must(t, err)
+	defer s.inspector.Close()
+	_, err = s.save()
+	wantRefusal(t, err, "SO_BUSY_POLL_BUDGET")
+	s.do("")
 }
 
 func TestTargetLacksState(t *testing.T) {

@@ -362,6 +362,22 @@ int main(int argc, char **argv) {
 			if (use) munmap(counters, 4096);
 			fd = open("counters", O_RDONLY), CHECK(flock(fd, LOCK_SH | LOCK_NB) == use - 1), close(fd);
 		}
+	} else if (IS("lock of an executable mapping")) {
+		int fd = open("code", O_RDWR | O_CREAT, 0700);
+		ftruncate(fd, 4096), flock(fd, LOCK_EX), mmap(0, 4096, PROT_READ | PROT_EXEC, MAP_PRIVATE, fd, 0), close(fd);
+		EACH fd = open("code", O_RDONLY), CHECK(flock(fd, LOCK_SH | LOCK_NB) == -1), close(fd);
+	} else if (IS("lock of an unlinked mapping") || IS("lock that nobody can see")) {
+		int fd = open("counters", O_RDWR | O_CREAT, 0600);
+		if (IS("lock of an unlinked mapping")) open("counters", O_RDONLY);
+		ftruncate(fd, 4096), flock(fd, LOCK_EX), mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0), close(fd), unlink("counters");
+	} else if (IS("owner of a file")) {
+		int fd = open("owned", O_RDWR | O_CREAT, 0600);
+		fcntl(fd, F_SETOWN, getpid()), fcntl(fd, F_SETSIG, SIGRTMIN);
+		EACH CHECK(fcntl(fd, F_GETOWN) == getpid() && fcntl(fd, F_GETSIG) == SIGRTMIN);
+	} else if (IS("unreadable socket option")) {
+		const int budget = 70; // SO_BUSY_POLL_BUDGET
+		socketpair(AF_UNIX, SOCK_STREAM, 0, ends);
+		CHECK(setsockopt(*ends, SOL_SOCKET, budget, &(int){8}, sizeof(int)) == 0);
 	}
 	EACH;
 }
