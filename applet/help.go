@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // The parts of a manual that cobra has no field for, as annotations.
@@ -57,7 +58,7 @@ func writeHelp(w io.Writer, cmd *cobra.Command) {
 		}
 		_ = tw.Flush()
 	}
-	if flags := cmd.Flags().FlagUsages(); flags != "" {
+	if flags := optionsText(cmd.Flags()); flags != "" {
 		fmt.Fprintf(w, "\nOptions:\n%s", flags)
 	}
 	exit, seeAlso := ManualOf(cmd)
@@ -163,4 +164,18 @@ func meant(cmd *cobra.Command, typed string) string {
 		return fmt.Sprintf(" (did you mean %q?)", names[0])
 	}
 	return ""
+}
+
+// optionsText lists options with their descriptions. It omits the "[=true|false]" that pflag adds to a Boolean.
+func optionsText(flags *pflag.FlagSet) string {
+	plain := pflag.NewFlagSet("", pflag.ContinueOnError)
+	plain.SortFlags = flags.SortFlags
+	flags.VisitAll(func(f *pflag.Flag) {
+		shown := *f
+		if f.Value.Type() == "bool" {
+			shown.Value = struct{ pflag.Value }{f.Value} // without the method IsBoolFlag
+		}
+		plain.AddFlag(&shown)
+	})
+	return plain.FlagUsages()
 }

@@ -17,7 +17,7 @@ func TestStackChangesFile(t *testing.T) {
 		"fuse_passthrough_splice_write do_splice":                                      false,
 		"fuse_file_fallocate vfs_fallocate":                                            false,
 		"fuse_reverse_inval_entry fuse_notify fuse_dev_do_write fuse_dev_write writev": false,
-		"pipe_write vfs_write":                                                         false,
+		"pipe_write vfs_write": false,
 	} {
 		stack := kernelStack("[<0>] " + strings.ReplaceAll(frames, " ", "+0x3e/0x220\n[<0>] ") + "+0x1/0x2\n")
 		if got := stack.changesFile(false); got != want {
