@@ -2,6 +2,8 @@ package api
 
 import (
 	"cmp"
+	"encoding"
+	"encoding/json"
 	"reflect"
 	"slices"
 	"strings"
@@ -92,10 +94,9 @@ func typeText(t reflect.Type) string {
 	if t.Kind() == reflect.Pointer {
 		return "?" + typeText(t.Elem())
 	}
-	for _, name := range []string{"MarshalText", "MarshalJSON"} { // times, addresses, numbers with names
-		if _, ok := t.MethodByName(name); ok {
-			return "string"
-		}
+	// These are times, addresses, and numbers with names.
+	if t.Implements(reflect.TypeFor[encoding.TextMarshaler]()) || t.Implements(reflect.TypeFor[json.Marshaler]()) {
+		return "string"
 	}
 	switch t.Kind() {
 	case reflect.Struct:
