@@ -43,7 +43,8 @@ linters:
       static-msg: true
       key-naming-case: snake
     staticcheck:
-      checks: [all, -ST1000, -ST1005, -QF1010]   # package docs: policy_test.go; error texts may end in a hint
+      # Package docs: policy_test.go. Error texts may end in a hint. S1005 rejects the `_ = <-c` that errcheck wants.
+      checks: [all, -ST1000, -ST1005, -QF1010, -S1005]
   exclusions:
     generated: strict
     presets:

@@ -111,7 +111,7 @@ func runHook(ctx context.Context, path string, e hookEvent, prepare prepareHook)
 	case <-ctx.Done():
 	}
 	select {
-	case <-ended:
+	case _ = <-ended: // it was killed
 		return out.String(), context.Cause(ctx)
 	case <-time.After(hookEnd): // the goroutine ends with it
 		return "", fmt.Errorf("%w; it was killed but is still blocked on a file system", context.Cause(ctx))

@@ -70,7 +70,7 @@ func (c *caught) mount(row *call.Call, who identity) bool {
 	case <-tracing:
 	}
 	select {
-	case <-done:
+	case _ = <-done: // the call has been answered
 	case <-c.g.ctx.Done():
 	}
 	return true

@@ -203,7 +203,7 @@ func (c *Call) state() (state byte, used uint64) {
 		return 0, 0
 	}
 	for _, ticks := range fields[utime : stime+1] {
-		v, _ := strconv.ParseUint(string(ticks), 10, 64)
+		v, _ := strconv.ParseUint(ticks, 10, 64)
 		used += v
 	}
 	return fields[0][0], used

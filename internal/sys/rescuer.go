@@ -105,7 +105,7 @@ func (r *Rescuer) start(calls []Call, fork bool) error {
 		return nil
 	}, r.reaped)
 	if pid := <-started; pid < 0 {
-		<-r.reaped
+		_ = <-r.reaped // pid has the error
 		return os.NewSyscallError("clone3", unix.Errno(-pid))
 	}
 	r.job, r.fds = j, append(r.fds, int(j.pidfd))
@@ -118,7 +118,7 @@ func (r *Rescuer) Exited() bool { return len(r.reaped) > 0 }
 // Close ends the process and waits for it.
 func (r *Rescuer) Close() {
 	_ = unix.PidfdSendSignal(int(r.job.pidfd), unix.SIGKILL, nil, 0) // fails only if it has exited
-	<-r.reaped
+	_ = <-r.reaped                                                   // its function returns nil
 	r.closeFiles()
 }
 
