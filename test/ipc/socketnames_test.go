@@ -248,8 +248,12 @@ func TestIPCSharedServers(t *testing.T) {
 				c.KillDaemon(n, "iod")
 				reached()
 			}
-			c.StartJob(2, "x", "Xvfb :7 -screen 0 320x200x24") // each node can still run its own server
-			c.WaitOutput(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
+			c.StartJob(2, "x", "Xvfb :7 -screen 0 320x200x24")
+			if name == "cfs" { // the nodes share /tmp, and so the server's lock file
+				c.WaitOutput(2, "cat /run/x", "Server is already active for display 7")
+			} else {
+				c.WaitOutput(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
+			}
 			testkit.Must(t, c.Crash(c.Context(), 3))
 			c.WaitOutput(2, psql, "No such file or directory")
 			has(c, 2, "127.0.0.1:6379")
