@@ -59,7 +59,7 @@ service                                              # where the services of the
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
 lvs                                                  # the director of the virtual addresses
-vproc/place vproc/socket vproc/served vproc/postcopy   # where processes live; the state of a socket; a file of another node; memory that comes later
+vproc/place vproc/socket vproc/uring vproc/served vproc/postcopy   # where processes live; the state of a socket; of an io_uring; a file of another node; memory that comes later
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm

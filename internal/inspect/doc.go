@@ -1,5 +1,5 @@
 // Package inspect lists descriptors and mappings with BPF iterators, where proc(5) is too slow. It also reads what
-// proc(5) omits: the requests of AIO contexts, access to I/O ports, some socket options, and the queues of Unix
+// proc(5) omits: the requests of AIO and io_uring, access to I/O ports, some socket options, and the queues of Unix
 // sockets and inotify.
 //
 // Reading a link in /proc/PID/fd takes microseconds, and /proc/PID/smaps, the only file with the flags of a mapping,

@@ -28,7 +28,7 @@ const (
 
 // Inspector has the loaded programs. It is safe for concurrent use.
 type Inspector struct {
-	descriptors, holders, mappings, mappedFiles, ports, settings int
+	descriptors, holders, mappings, mappedFiles, ports, settings, urings, uringThreads int
 
 	mu     sync.Mutex // guards the content of filter, aio, queues and events
 	filter *ebpf.Map
@@ -52,6 +52,7 @@ func Load() (*Inspector, error) {
 	in.descriptors, in.mappings = a.load("task_file", a.descriptors()), a.load("task_vma", a.mappings())
 	in.mappedFiles, in.ports = a.load("task_vma", a.mappedFiles()), a.loadPorts()
 	in.settings = a.load("task_file", a.settings())
+	in.urings, in.uringThreads = a.loadUrings()
 	if err = a.err; err == nil {
 		err = in.checkFlags()
 	}
@@ -66,7 +67,7 @@ func Load() (*Inspector, error) {
 func (in *Inspector) Close() {
 	if in != nil {
 		for _, program := range []int{in.descriptors, in.holders, in.mappings, in.mappedFiles, in.ports,
-			in.settings} {
+			in.settings, in.urings, in.uringThreads} {
 			_ = unix.Close(program)
 		}
 		_, _ = in.filter.Close(), in.aio.Close()

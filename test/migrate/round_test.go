@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
@@ -54,6 +55,13 @@ func TestRollingReboot(t *testing.T) {
 	before := c.Script(2, "sh /srv/round.sh list")
 
 	c.StartJob(3, "round", "ssi reboot --rolling")
+	defer func() {
+		for n := range 3 {
+			if t.Failed() {
+				t.Logf("the round, as node %d knows it: %+v", n+1, c.RunLogin(id.Node(n+1), "", "clreg", "get", api.KeyRound))
+			}
+		}
+	}()
 	for n := range 3 {
 		waitRebooted(c, n+1)
 	}

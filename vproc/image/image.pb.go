@@ -1543,7 +1543,7 @@ type Area struct {
 	InTemplate    uint64                 `protobuf:"varint,21,opt,name=in_template,json=inTemplate,proto3" json:"in_template,omitempty"` // the address there that corresponds to start
 	Aio           *AioRing               `protobuf:"bytes,22,opt,name=aio,proto3" json:"aio,omitempty"`                                  // from version 5 on: see aio.go
 	Name          string                 `protobuf:"bytes,30,opt,name=name,proto3" json:"name,omitempty"`                                // of PR_SET_VMA_ANON_NAME
-	RingsOf       *int32                 `protobuf:"varint,85,opt,name=rings_of,json=ringsOf,proto3,oneof" json:"rings_of,omitempty"`    // the descriptor of the packet socket that it maps: see lowlevel.go
+	RingsOf       *int32                 `protobuf:"varint,85,opt,name=rings_of,json=ringsOf,proto3,oneof" json:"rings_of,omitempty"`    // the descriptor of the packet socket or io_uring that it maps
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

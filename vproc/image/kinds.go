@@ -31,6 +31,7 @@ var kinds = [...]kind{
 	{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
 	{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
 	{kindInotify, 0, isInotify, describeInotify, reopenInotify, nil},
+	{kindUring, 4, anonymous("io_uring"), describeUring, steeredOf, nil},
 	{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
 	{kindQueue, 0, isQueue, describeQueue, reopenQueue, nil},
 	{"pipe", 2, isPipe, describePipe, reopenPipe, nil},

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 )
@@ -36,9 +35,7 @@ func (r *Restorer) makeLowLevel() error {
 		if r.move == nil || proto.Unmarshal(f.Data, &l) != nil {
 			return ErrDamaged
 		}
-		c := r.Credentials
-		fd, err := r.keep(l.Make(sys.Identity{UID: uint32(c.Users[0]), EUID: uint32(c.Users[1]),
-			GID: uint32(c.Groups[0]), EGID: uint32(c.Groups[1]), Groups: c.supplementary(), Caps: c.Permitted}))
+		fd, err := r.keep(l.Make(r.Credentials.identity()))
 		if err != nil {
 			return fmt.Errorf("descriptor %d: %w", f.first(), err)
 		}

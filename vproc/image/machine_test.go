@@ -27,7 +27,9 @@ func inside() vmtest.Inside {
 	return vmtest.Inside{Test: "TestMachineProcessors", Modules: []string{"virtio_pci", "virtio_blk"}, Env: "SSI_TEST_CPUS"}
 }
 
-func TestMain(m *testing.M) { inside().Main(m, insideOtherKernel(), insideWithPorts()) }
+func TestMain(m *testing.M) {
+	inside().Main(m, insideOtherKernel(), insideFor("TestMachinePorts"), insideFor("TestMachineUring"))
+}
 
 // TestMachineProcessors boots one kernel on several processors, and passes checkpoints between them on a disk.
 func TestMachineProcessors(t *testing.T) {

@@ -239,6 +239,13 @@ func (s *Snapshot) otherUser(a area) int {
 				return f.pid
 			}
 		}
+	}
+	return s.mapperOf(a)
+}
+
+// mapperOf returns another process that has the file of an area mapped, or 0.
+func (s *Snapshot) mapperOf(a area) int {
+	if s.set != nil {
 		same := func(o area) bool { return o.file == a.file }
 		for _, p := range s.set.members {
 			if p != s.p && slices.ContainsFunc(parseAreas(string(p.Maps)), same) {

@@ -14,6 +14,6 @@ func (p *Process) hasNewerState() bool {
 			return a.Policy != nil || a.Lock != nil || a.LockedAs != nil || a.isAIO()
 		}) ||
 		slices.ContainsFunc(p.Files, func(f *File) bool {
-			return f.Owner != nil || len(f.Renumbered) > 0 || len(f.Events) > 0 || f.Kind == kindEnded
+			return f.Owner != nil || len(f.Renumbered) > 0 || len(f.Events) > 0 || f.Kind == kindEnded || f.isUring()
 		})
 }

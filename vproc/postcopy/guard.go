@@ -48,7 +48,7 @@ func InstallGuard(ctx context.Context, c *gate.Call) { holdCall(ctx, c) }
 func WipeOnFork(ctx context.Context, c *gate.Call) { holdCall(ctx, c) }
 
 // SetUpRing handles io_uring_setup(2), because a ring can give that advice without a system call. A process that has a
-// ring cannot migrate.
+// ring migrates without post-copy.
 func SetUpRing(ctx context.Context, c *gate.Call) { holdCall(ctx, c) }
 
 // holdCall waits for the missing pages that a call can affect. The call fails with EAGAIN after Patience.
