@@ -46,10 +46,11 @@ until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l;
 	c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
 perf stat -x, -e task-clock -p $P sleep 0.2 2>&1; kill $P`, `^\d*[1-9].*,task-clock,`)
 	// perf writes to a shared or a node-local file, which its child also has open until it executes the command.
+	// It can warn that a lab, which lacks CAP_SYSLOG, hides the kernel's symbols.
 	for _, dir := range []string{"/srv", "/tmp"} {
 		c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sha1sum /dev/zero </dev/null >/dev/null 2>&1 & echo $!'); cd `+dir+`; export HOME=/srv
 perf record -o data -e cpu-clock -p $P sh -c 'sleep 1; echo done' 2>&1; echo $?; kill $P; perf script -i data -F comm,pid | sort -u | sed "s/$P/P/"`,
-			`^done\n(\[ perf record: .*\n){2}0\n *sha1sum +P *\n$`)
+			`^(?s:WARNING: Kernel address maps .*\n)?done\n(\[ perf record: .*\n){2}0\n *sha1sum +P *\n$`)
 	}
 	const get = `get() { onnode 3 curl -sSf http://$HOST:8080/nouns </dev/null | cmp - /srv/nouns; }
 until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end 2>/dev/null`
@@ -57,13 +58,14 @@ until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; 
 		`echo 'daemon off; master_process off; pid /srv/pid; events {} http { access_log /srv/log; server { listen 8080; root /srv; } }' >conf
 run nginx -c /srv/conf -e /srv/errors`,
 		`run node -e 'require("http").createServer((q, r) => require("fs").createReadStream("/srv" + q.url).pipe(r)).listen(8080)'`,
+		// This cluster does not share /tmp, where a JVM maps its counters. TestRollingReboot has a default JVM.
 		`cat >S.java <<E
 class S { public static void main(String[] a) throws Exception {
 var s = com.sun.net.httpserver.HttpServer.create(new java.net.InetSocketAddress(8080), 0);
 s.createContext("/", x -> { x.sendResponseHeaders(200, 0); java.nio.file.Files.copy(java.nio.file.Path.of("/srv/nouns"), x.getResponseBody()); x.close(); });
 s.start(); } }
 E
-run java -XX:-UsePerfData -Xmx128m S.java`,
+run java -XX:-UsePerfData S.java`,
 	} {
 		c.Expect(nil, roam+"cd /srv; HOST="+lab.Addr(1)+"; "+server+"\n"+get, "^all served\nstatus (0|143)\n$")
 	}
