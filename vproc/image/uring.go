@@ -123,9 +123,12 @@ func (r *Restorer) makeUrings() error {
 		} else if _, err := kindOf(f); err != nil || len(f.Pieces) != 2 {
 			return ErrDamaged
 		}
-		who := r.Credentials.identity()
+		ring, who := f.uring(), r.Credentials.identity()
+		if r.DryRun {
+			ring.Position = 0
+		}
 		who.Caps = r.Credentials.Effective // CAP_IPC_LOCK exempts the ring from RLIMIT_MEMLOCK for good
-		fd, err := r.keep(f.uring().Make(r.ctx, who))
+		fd, err := r.keep(ring.Make(r.ctx, who))
 		if err != nil {
 			return fmt.Errorf("descriptor %d (%s): %w", f.first(), f.Kind, err)
 		}

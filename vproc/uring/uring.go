@@ -40,6 +40,9 @@ const (
 	restorable = setupCQSize | setupClamp | setupSubmitAll | setupCoopTaskrun | setupTaskrunFlag | setupNoSQArray
 )
 
+// maxPosition keeps Make to a few seconds, during which the process is frozen.
+const maxPosition = 50_000_000
+
 const entrySize, completionSize, cacheLine = 64, 16, 64
 
 // header is the start of struct io_rings in include/linux/io_uring_types.h. The completions follow it.
@@ -105,6 +108,9 @@ func (r *Ring) Size(offset uint64) int {
 func (r *Ring) Read(fd int) error {
 	if other := r.Flags &^ restorable; other != 0 {
 		return fmt.Errorf("the ring was set up with the flags %#x, which cannot be restored", other)
+	} else if r.Position > maxPosition {
+		return fmt.Errorf("the ring has had %d requests, and more than %d take too long to restore", r.Position,
+			maxPosition)
 	}
 	return r.withMemory(fd, func(queues, entries []byte) error {
 		r.Queues, r.Entries = slices.Clone(queues), slices.Clone(entries)

@@ -57,9 +57,9 @@ static void enter(struct ring *r, int count, int wait) {
 
 static void run(struct ring *r, struct io_uring_sqe entry) { queue(r, entry), enter(r, 1, 1); }
 
-static struct io_uring_cqe reap(struct ring *r) {
+static struct io_uring_cqe *reap(struct ring *r) {
 	CHECK(*CQ(r, head) != *CQ(r, tail));
-	return ((struct io_uring_cqe *)CQ(r, cqes))[(*CQ(r, head))++ & *CQ(r, ring_mask)];
+	return (struct io_uring_cqe *)CQ(r, cqes) + ((*CQ(r, head))++ & *CQ(r, ring_mask));
 }
 
 static void advance(struct ring *r, long count) {
@@ -91,18 +91,18 @@ int main(int argc, char **argv) {
 	struct ring r = set_up(8, IS("one thread") ? IORING_SETUP_SINGLE_ISSUER : IS("restrictions") ? IORING_SETUP_R_DISABLED : 0);
 	if (IS("idle")) {
 		struct ring large = set_up(256, NO_SQARRAY | IORING_SETUP_CQSIZE | IORING_SETUP_COOP_TASKRUN);
-		unsigned position = atol(getenv("URING_POSITION") ?: "100003");
+		unsigned position = 100003;
 		advance(&large, position), advance(&r, 15), CHECK(!madvise(r.entries, 1, MADV_DONTFORK));
 		run(&r, (struct io_uring_sqe){.user_data = 40}), run(&r, (struct io_uring_sqe){.user_data = 41}); // they wrap around
 		queue(&r, (struct io_uring_sqe){.opcode = IORING_OP_WRITE, .fd = event, .addr = (long)&(long){7}, .len = 8, .user_data = 42});
 		CHECK(!epoll_ctl(epoll, EPOLL_CTL_ADD, r.fd, &(struct epoll_event){EPOLLIN}));
 		for (; next(&use); puts("ok")) {
 			run(&large, (struct io_uring_sqe){.user_data = ++position});
-			CHECK(reap(&large).user_data == position && *SQ(&large, head) == position && *CQ(&large, tail) == position);
+			CHECK(reap(&large)->user_data == position && *SQ(&large, head) == position && *CQ(&large, tail) == position);
 			CHECK(epoll_wait(epoll, &(struct epoll_event){0}, 1, 0) == 1 && *SQ(&r, head) == 17 && *SQ(&r, tail) == 18);
 			if (!use) continue;
 			enter(&r, 1, 3);
-			CHECK(reap(&r).user_data == 40 && reap(&r).user_data == 41 && reap(&r).res == 8);
+			CHECK(reap(&r)->user_data == 40 && reap(&r)->user_data == 41 && reap(&r)->res == 8);
 			CHECK(read(event, buffer, 8) == 8 && *buffer == 7 && epoll_wait(epoll, &(struct epoll_event){0}, 1, 0) == 0);
 			CHECK(malloc(1 << 25)); // the address space is free again
 		}
