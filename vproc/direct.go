@@ -98,7 +98,7 @@ func newDirectStreams(self id.Node, stateDir string, keep *keeper.Client, log *s
 // run passes the incoming streams to d, and follows the membership until ctx ends.
 func (s *directStreams) run(ctx context.Context, d *rexec.Daemon) {
 	for _, connType := range []byte{protocol.ConnMigration, protocol.ConnRecall, protocol.ConnPageServer,
-		protocol.ConnGuestTunnel} {
+		protocol.ConnGuestTunnel, protocol.ConnUrings} {
 		s.Transport.HandleBulk(directStream+string(connType),
 			func(ctx context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
 				hastenPages(connType, stream)

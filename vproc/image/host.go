@@ -3,6 +3,8 @@ package image
 import (
 	"os"
 	"sync/atomic"
+
+	"ssi/vproc/uring"
 )
 
 // Host has the facts about this machine that stay the same while it runs, and buffers for images. A daemon keeps one,
@@ -17,6 +19,8 @@ type Host struct {
 	masterOfFilters bool
 	loginUser       *uint32 // that of this process, as the following
 	sessionKeyring  bool
+
+	Urings uring.Maker
 
 	buffers    chan []byte                // free ones
 	lastMounts atomic.Pointer[mountFacts] // most processes have the same mounts

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -60,6 +61,12 @@ func (s *Snapshot) checkUringThreads() (err error) {
 	return nil
 }
 
+// uringIn returns the ring that proc_pid_fdinfo(5) describes, without its memory.
+func uringIn(info []byte, hidden inspect.Uring) *uring.Ring {
+	return &uring.Ring{Flags: hidden.Flags, Position: uint32(number(info, "CachedSqHead", 10)),
+		SQEntries: uint32(number(info, "SqMask", 0)) + 1, CQEntries: uint32(number(info, "CqMask", 0)) + 1}
+}
+
 func describeUring(s *Snapshot, f *openFile) error {
 	if s.survey.inspector == nil {
 		return errors.New("the requests of an io_uring cannot be counted without BPF iterators")
@@ -69,8 +76,7 @@ func describeUring(s *Snapshot, f *openFile) error {
 	all, err := s.survey.inspector.Urings(f.pid)
 	hidden, found := all[f.fd]
 	field := func(name string) uint32 { return uint32(number(f.info, name, 0)) }
-	r := uring.Ring{Flags: hidden.Flags, SQEntries: field("SqMask") + 1, CQEntries: field("CqMask") + 1,
-		Position: field("CachedSqHead")}
+	r := uringIn(f.info, hidden)
 	switch {
 	case err != nil || !found:
 		return cmp.Or(err, errors.New("the ring cannot be inspected"))
@@ -115,6 +121,34 @@ func (s *Snapshot) takeUringArea(a area) error {
 	return nil
 }
 
+func uringOrder(pid, fd int, c *Credentials, ring *uring.Ring) uring.Order {
+	o := uring.Order{PID: pid, FD: fd, Who: c.identity(), Ring: *ring}
+	o.Who.Caps = c.Effective // CAP_IPC_LOCK exempts the ring from RLIMIT_MEMLOCK for good
+	return o
+}
+
+// SlowUrings returns the rings of a running process that its target should prepare before the freeze. It leaves all
+// errors to the snapshot. in may be nil.
+func SlowUrings(in *inspect.Inspector, pid int) (slow []uring.Order) {
+	if in == nil {
+		return nil
+	}
+	task, seen := proc.Task(pid), map[uint64]bool{}
+	all, _ := in.Urings(task)
+	for _, fd := range slices.Sorted(maps.Keys(all)) {
+		info, _ := proc.File(task, fmt.Sprint("fdinfo/", fd))
+		ring, inode := uringIn(info, all[fd]), number(info, "ino", 10)
+		if !ring.IsSlow() || seen[inode] || all[fd].Registered != "" {
+			continue
+		}
+		seen[inode] = true
+		if status, err := proc.File(task, "status"); err == nil {
+			slow = append(slow, uringOrder(pid, fd, credentialsIn(status), ring))
+		}
+	}
+	return slow
+}
+
 // makeUrings makes the rings while the process can still stay where it is.
 func (r *Restorer) makeUrings() error {
 	for _, f := range r.Files {
@@ -123,12 +157,11 @@ func (r *Restorer) makeUrings() error {
 		} else if _, err := kindOf(f); err != nil || len(f.Pieces) != 2 {
 			return ErrDamaged
 		}
-		ring, who := f.uring(), r.Credentials.identity()
+		order := uringOrder(r.PID(), f.first(), r.Credentials, f.uring())
 		if r.DryRun {
-			ring.Position = 0
+			order.Position = 0
 		}
-		who.Caps = r.Credentials.Effective // CAP_IPC_LOCK exempts the ring from RLIMIT_MEMLOCK for good
-		fd, err := r.keep(ring.Make(r.ctx, who))
+		fd, err := r.keep(r.host.Urings.Make(r.ctx, order, r.move != nil && !r.repeats))
 		if err != nil {
 			return fmt.Errorf("descriptor %d (%s): %w", f.first(), f.Kind, err)
 		}

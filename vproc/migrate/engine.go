@@ -61,7 +61,7 @@ type Engine struct {
 
 	host      func() (*image.Host, error) // examines this machine once
 	loading   sync.Once
-	inspector *inspect.Inspector // see survey
+	inspector *inspect.Inspector // see loadInspector
 
 	dialers   sync.WaitGroup // of openTunnel
 	tunnelsMu sync.Mutex
@@ -95,6 +95,8 @@ func (eng *Engine) Serve(connType byte, node id.Node, conn net.Conn) bool {
 		eng.serveCheckpoint(conn)
 	case protocol.ConnMigration:
 		eng.serveTarget(node, conn)
+	case protocol.ConnUrings:
+		eng.serveUrings(conn)
 	case protocol.ConnGuestTunnel:
 		protocol.GrowSendBuffer(conn)
 		eng.steering.ServeGuests(node, conn)
@@ -160,12 +162,17 @@ func (eng *Engine) Close() {
 	eng.inspector.Close()
 }
 
-// survey begins the snapshot of a process that still runs. The first call loads the BPF iterators.
+// survey begins the snapshot of a process that still runs.
 func (eng *Engine) survey(pid id.PID) (*image.Survey, error) {
 	host, err := eng.host()
 	if err != nil {
 		return nil, err
 	}
+	return host.Survey(taskOf(pid), eng.loadInspector()), nil
+}
+
+// loadInspector loads the BPF iterators at its first call. It returns nil if this kernel cannot run them.
+func (eng *Engine) loadInspector() *inspect.Inspector {
 	eng.loading.Do(func() {
 		var err error
 		if eng.inspector, err = inspect.Load(); err != nil {
@@ -173,5 +180,5 @@ func (eng *Engine) survey(pid id.PID) (*image.Survey, error) {
 				"op", "migrate", "err", err)
 		}
 	})
-	return host.Survey(taskOf(pid), eng.inspector), nil
+	return eng.inspector
 }

@@ -233,6 +233,9 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	listener.Go(func() { daemon.listen(cancel) })
+	if err == nil {
+		defer eng.prepareUrings(ctx, g)()
+	}
 	var answer []byte
 	switch {
 	case err != nil:

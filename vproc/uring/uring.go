@@ -1,11 +1,11 @@
 // Package uring copies an io_uring(7) instance that has no request in flight.
 //
 // A program shares the positions of both queues with the kernel, and may have them in its registers. The kernel also
-// keeps private copies, which only a request can change. So Make submits no-ops to a new ring until those have their
-// old values, and then restores the shared memory. See docs/decisions/0131-io-uring.md.
+// keeps private copies, which only a request can change. So a Maker submits no-ops to a new ring until those have
+// their old values, and then restores the shared memory. See docs/decisions/0131-io-uring.md.
 //
 // The caller must make sure that the ring is idle, and that nothing is registered with it. The package has no
-// goroutines and no locks, and never changes the ring that it describes.
+// goroutines, and never changes the ring that it describes. Maker.mu is a leaf lock.
 package uring
 
 import (
@@ -40,8 +40,7 @@ const (
 	restorable = setupCQSize | setupClamp | setupSubmitAll | setupCoopTaskrun | setupTaskrunFlag | setupNoSQArray
 )
 
-// maxPosition keeps Make to a few seconds, during which the process is frozen.
-const maxPosition = 50_000_000
+var errDamaged = errors.New("the description of the ring is damaged")
 
 const entrySize, completionSize, cacheLine = 64, 16, 64
 
@@ -108,9 +107,6 @@ func (r *Ring) Size(offset uint64) int {
 func (r *Ring) Read(fd int) error {
 	if other := r.Flags &^ restorable; other != 0 {
 		return fmt.Errorf("the ring was set up with the flags %#x, which cannot be restored", other)
-	} else if r.Position > maxPosition {
-		return fmt.Errorf("the ring has had %d requests, and more than %d take too long to restore", r.Position,
-			maxPosition)
 	}
 	return r.withMemory(fd, func(queues, entries []byte) error {
 		r.Queues, r.Entries = slices.Clone(queues), slices.Clone(entries)
@@ -142,54 +138,66 @@ func (r *Ring) checkHeader(queues []byte) error {
 	return nil
 }
 
-// Make creates a ring as a user, whose locked memory it counts against. The caller closes the result. It takes time in
-// proportion to r.Position.
-func (r *Ring) Make(ctx context.Context, who sys.Identity) (int, error) {
-	if r.Flags&^restorable != 0 || len(r.Queues) != r.Size(OffsetSQ) || len(r.Entries) != r.Size(OffsetEntries) {
-		return -1, errors.New("the description of the ring is damaged")
+// spare is a new ring that no program has used.
+type spare struct {
+	fd       int
+	position uint32
+}
+
+// create makes a spare as a user, whose locked memory it counts against.
+func (r *Ring) create(who sys.Identity) (*spare, error) {
+	if r.Flags&^restorable != 0 {
+		return nil, errDamaged
 	}
 	p := params{CQEntries: r.CQEntries, Flags: r.Flags}
 	data, _ := binary.Append(nil, binary.NativeEndian, p) // its size is fixed
 	calls := []sys.Call{{Nr: unix.SYS_IO_URING_SETUP, Args: [6]uint64{uint64(r.SQEntries)},
 		Mem: []sys.Memory{{Arg: 1, Data: data}}}}
 	if err := sys.Deputize(who, calls); err != nil {
-		return -1, err
+		return nil, err
 	} else if calls[0].Errno() != 0 {
-		return -1, fmt.Errorf("io_uring_setup: %w", calls[0].Errno())
+		return nil, fmt.Errorf("io_uring_setup: %w", calls[0].Errno())
 	}
-	fd := int(calls[0].Ret)
+	s := &spare{fd: int(calls[0].Ret)}
 	_, _ = binary.Decode(data, binary.NativeEndian, &p) // likewise
-	err := errors.New("this kernel lays out the ring differently")
-	if want, _ := r.offsets(); p.Offsets == want && p.SQEntries == r.SQEntries && p.CQEntries == r.CQEntries {
-		err = r.withMemory(fd, func(queues, entries []byte) error {
-			if err := cmp.Or(r.advance(ctx, fd, queues), r.checkHeader(queues)); err != nil {
-				return err
-			}
-			copy(queues, r.Queues)
-			copy(entries, r.Entries)
-			return nil
-		})
+	if want, _ := r.offsets(); p.Offsets != want || p.SQEntries != r.SQEntries || p.CQEntries != r.CQEntries {
+		s.close()
+		return nil, errors.New("this kernel lays out the ring differently")
 	}
-	if err != nil {
-		_ = unix.Close(fd)
-		return -1, err
-	}
-	return fd, nil
+	return s, nil
 }
 
-// advance submits r.Position entries of a new ring. They are all zero, which is IORING_OP_NOP.
-func (r *Ring) advance(ctx context.Context, fd int, queues []byte) error {
-	for done := uint32(0); done != r.Position; {
-		count := min(r.Position-done, r.SQEntries)
-		binary.NativeEndian.PutUint32(queues[atSQTail:], done+count)
-		submitted, err := sys.SubmitUring(fd, count)
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return err
-		} else if submitted == 0 {
-			return errors.New("the new ring accepts no requests")
+func (s *spare) close() { _ = unix.Close(s.fd) }
+
+// advance brings a spare to r.Position. Its entries are all zero, which is IORING_OP_NOP.
+func (r *Ring) advance(ctx context.Context, s *spare) error {
+	submit := func(queues, _ []byte) error {
+		for s.position != r.Position {
+			count := min(r.Position-s.position, r.SQEntries)
+			binary.NativeEndian.PutUint32(queues[atSQTail:], s.position+count)
+			submitted, err := sys.SubmitUring(s.fd, count)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return err
+			} else if submitted == 0 {
+				return errors.New("the new ring accepts no requests")
+			}
+			s.position += submitted
+			binary.NativeEndian.PutUint32(queues[atCQHead:], s.position)
 		}
-		done += submitted
-		binary.NativeEndian.PutUint32(queues[atCQHead:], done)
+		return r.checkHeader(queues)
 	}
-	return nil
+	// The kernel would interrupt a thread that has used the ring when the program closes it.
+	return sys.OnThread(func() error { return r.withMemory(s.fd, submit) })
+}
+
+// fill gives a spare at r.Position the memory of r.
+func (r *Ring) fill(s *spare) error {
+	return r.withMemory(s.fd, func(queues, entries []byte) error {
+		if len(r.Queues) != len(queues) || len(r.Entries) != len(entries) {
+			return errDamaged
+		}
+		copy(queues, r.Queues)
+		copy(entries, r.Entries)
+		return nil
+	})
 }

@@ -21,6 +21,7 @@ const (
 	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
 	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
 	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
+	ConnUrings      = 'U' // only for direct streams: the source; see migrate.Engine.prepareUrings
 	ConnAdoption    = 'A' // unused; an adoption.Request and its reply, as JSON
 	ConnServed      = 'V' // this node if it is drained, else 0; the reply is migrate.Engine.Served as JSON
 	ConnCheckpoint  = 'J' // unused; an order to save or restart a job
