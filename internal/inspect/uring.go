@@ -21,8 +21,6 @@ type Uring struct {
 type UringThreads struct {
 	// InFlight is the number of their requests that have not ended. If the process is frozen, it is never too low.
 	InFlight int64
-	// Worker tells that one of them belongs to the kernel, which makes it for blocking requests or for polling.
-	Worker bool
 	// Registered tells that one of them has registered a ring's descriptor, or restrictions for its future rings.
 	Registered bool
 }
@@ -51,12 +49,10 @@ func (in *Inspector) UringThreads(pid int) (all UringThreads, _ error) {
 	if in.uringThreads < 0 {
 		return all, nil
 	}
-	const ioWorker = 0x10 // PF_IO_WORKER
-	err := each(in.uringThreads, sys.Tasks{PID: pid}, func(flagsAndSpare, references, registered uint64) bool {
+	err := each(in.uringThreads, sys.Tasks{PID: pid}, func(spare, references, registered uint64) bool {
 		// A thread takes references in bulk, and gives one to each request (io_get_task_refs). The counter omits those
 		// that other threads have lately dropped.
-		all.InFlight += max(int64(references)-int64(int32(flagsAndSpare>>32)), 0)
-		all.Worker = all.Worker || flagsAndSpare&ioWorker != 0
+		all.InFlight += max(int64(references)-int64(int32(spare)), 0)
 		all.Registered = all.Registered || registered != 0
 		return true
 	})
@@ -121,7 +117,7 @@ func (a *assembler) urings() asm.Instructions {
 // uringThreads returns the equivalent of
 //
 //	if (task)
-//		write(task->flags, task->io_uring->cached_refs, task->io_uring->inflight.count,
+//		write(task->io_uring->cached_refs, task->io_uring->inflight.count,
 //			task->io_uring_restrict || one of task->io_uring->registered_rings);
 //
 // in which the members of a null pointer are 0.
@@ -129,8 +125,7 @@ func (a *assembler) uringThreads() asm.Instructions {
 	const context, registered, ringSlots = "io_uring_task", asm.R9, 16 // IO_RINGFD_REG_MAX
 	program := asm.Instructions{
 		a.member(task, arguments, "bpf_iter__task", "task", asm.DWord), asm.JEq.Imm(task, 0, "skip"),
-		a.member(asm.R0, task, "task_struct", "flags", asm.Word), put(0, asm.R0, asm.DWord),
-		asm.Mov.Imm(registered, 0), put(8, registered, asm.DWord),
+		asm.Mov.Imm(registered, 0), put(0, registered, asm.DWord), put(8, registered, asm.DWord),
 	}
 	collect := func(from asm.Register, offset int16) {
 		program = append(append(program, readMember(from, offset, 8)...), asm.Or.Reg(registered, asm.R0))
@@ -140,7 +135,7 @@ func (a *assembler) uringThreads() asm.Instructions {
 	}
 	program = slices.Concat(program, readMember(task, a.offset("task_struct", "io_uring"), 8), asm.Instructions{
 		asm.JEq.Imm(asm.R0, 0, "no context"), asm.Mov.Reg(object, asm.R0),
-	}, readMember(object, a.offset(context, "cached_refs"), 4), asm.Instructions{put(4, asm.R0, asm.Word)},
+	}, readMember(object, a.offset(context, "cached_refs"), 4), asm.Instructions{put(0, asm.R0, asm.DWord)},
 		readMember(object, a.offset(context, "inflight")+a.offset("percpu_counter", "count"), 8),
 		asm.Instructions{put(8, asm.R0, asm.DWord)})
 	for i := range int16(ringSlots) {

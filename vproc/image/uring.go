@@ -46,15 +46,13 @@ func (s *Snapshot) checkUringThreads() (err error) {
 	var all inspect.UringThreads
 	poll.Until(context.Background(), aioTimeout, func() bool {
 		all, err = s.survey.inspector.UringThreads(s.p.PID)
-		return err != nil || all.InFlight == 0 || all.Worker || all.Registered
+		return err != nil || all.InFlight == 0 || all.Registered
 	})
 	switch {
 	case err != nil:
 		return fmt.Errorf("count its io_uring requests: %w", err)
 	case all.Registered:
 		return errors.New("it has registered an io_uring descriptor or restrictions with one of its threads")
-	case all.Worker:
-		return errors.New("the kernel has given it a thread for io_uring")
 	case all.InFlight != 0:
 		return fmt.Errorf("it has %d io_uring requests in flight; %w", all.InFlight, socket.ErrBusy)
 	}

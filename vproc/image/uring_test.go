@@ -28,7 +28,7 @@ func checkUrings(t *testing.T, program string) {
 		"timeout behind an extra completion": "1 io_uring requests in flight",
 		"extra completion":                   "one completion for each request",
 		"provided buffers":                   "provided buffers",
-		"worker":                             "a thread for io_uring",
+		"polling thread":                     "the flags 0x2",
 		"one thread":                         "the flags 0x1000",
 		"buffers":                            "registered files or buffers",
 		"files":                              "registered files or buffers",

@@ -18,6 +18,9 @@ type Registers struct {
 // Is64Bit reports whether the registers belong to a thread that runs x86-64 code.
 func (r *Registers) Is64Bit() bool { return r.CS == codeOf64 }
 
+// ofWorker reports whether the thread runs only in the kernel; see copy_thread in arch/x86/kernel/process.c.
+func (r *Registers) ofWorker() bool { return r.IP == 0 && r.SP == 0 }
+
 // NoCall is Registers.Call outside of one.
 const NoCall = -1
 

@@ -97,7 +97,7 @@ int main(int argc, char **argv) {
 		queue(&r, (struct io_uring_sqe){.opcode = IORING_OP_WRITE, .fd = event, .addr = (long)&(long){7}, .len = 8, .user_data = 42});
 		CHECK(!epoll_ctl(epoll, EPOLL_CTL_ADD, r.fd, &(struct epoll_event){EPOLLIN}));
 		for (; next(&use); puts("ok")) {
-			run(&large, (struct io_uring_sqe){.user_data = ++position});
+			run(&large, (struct io_uring_sqe){.flags = IOSQE_ASYNC, .user_data = ++position}); // which leaves a kernel thread
 			CHECK(reap(&large)->user_data == position && *SQ(&large, head) == position && *CQ(&large, tail) == position);
 			CHECK(epoll_wait(epoll, &(struct epoll_event){0}, 1, 0) == 1 && *SQ(&r, head) == 17 && *SQ(&r, tail) == 18);
 			if (!use) continue;
@@ -115,7 +115,7 @@ int main(int argc, char **argv) {
 		run(&r, (struct io_uring_sqe){.opcode = IORING_OP_MSG_RING, .fd = r.fd});
 	} else if (IS("provided buffers")) {
 		run(&r, (struct io_uring_sqe){.opcode = IORING_OP_PROVIDE_BUFFERS, .fd = 1, .addr = (long)buffer, .len = 8});
-	} else if (IS("worker")) {
+	} else if (IS("polling thread")) {
 		CHECK(syscall(SYS_io_uring_setup, 1, &(struct io_uring_params){.flags = IORING_SETUP_SQPOLL}) >= 0);
 	} else if (IS("buffers")) {
 		CHECK(!REGISTER(r, IORING_REGISTER_BUFFERS, (&(struct iovec){buffer, 8}), 1));
