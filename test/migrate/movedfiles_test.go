@@ -198,7 +198,8 @@ EOF`, "has moved")
 	testkit.Must(t, c.Cut(c.Context(), 2, 3, false))
 	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.Context(), 0, 0)); connect() })
 	testkit.Must(t, c.Crash(c.Context(), 3))
-	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
+	// As on one machine, a socket is reset if its peer closes with unread data.
+	use("(Broken pipe|b''), (Broken pipe|b''|Connection reset by peer), Input/output error", func() {})
 }
 
 // TestScriptOnSharedInput: bash does not lose the rest of a script that it reads from its standard input.
