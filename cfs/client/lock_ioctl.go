@@ -25,7 +25,7 @@ func (q *request) ioctl(n *inode) unix.Errno {
 		return 0
 	}
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
-		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias}, in.Command) {
+		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise, sys.CFSGetAlias, sys.CFSListLocked}, in.Command) {
 		return unix.ENOTTY
 	}
 	if o.revoked {

@@ -31,6 +31,8 @@ func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
 				Own: slices.Contains(o.owners, lockOwner{l.Owner, l.Flock})})
 		}
 		return q.answerLocks(len(all), all)
+	case command == sys.CFSListLocked:
+		return q.listLocked()
 	case command == sys.CFSGetAlias:
 		name := aliasPrefix + base64.RawURLEncoding.EncodeToString([]byte(n.handle))
 		return q.answerLocks(len(name), []byte(name))
@@ -49,6 +51,19 @@ func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
 		q.Result(0, nil)
 	}
 	return e
+}
+
+// listLocked answers sys.CFSListLocked.
+func (q *request) listLocked() unix.Errno {
+	var numbers []uint64
+	for handle := range q.locks.Files() {
+		if len(numbers) == sys.CFSLocksSize/8 {
+			return unix.E2BIG
+		} else if n := q.handles[handle]; n != nil { // otherwise nobody has it mapped
+			numbers = append(numbers, n.attr.Ino)
+		}
+	}
+	return q.answerLocks(len(numbers), numbers)
 }
 
 // reserveLock reserves a lock for a process that is migrating to this node. The owner is the complement of the file

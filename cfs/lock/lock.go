@@ -12,6 +12,8 @@ package lock
 import (
 	"cmp"
 	"errors"
+	"iter"
+	"maps"
 	"slices"
 
 	"ssi/internal/id"
@@ -161,6 +163,9 @@ func (t *Table) force(uid uint32, file string, l Lock) {
 
 // Locks is a copy of the locks of a file.
 func (t *Table) Locks(file string) []Lock { return slices.Clone(t.locks[file]) }
+
+// Files returns the files that have locks.
+func (t *Table) Files() iter.Seq[string] { return maps.Keys(t.locks) }
 
 // Count is how many locks a node has.
 func (t *Table) Count(node id.Node) int { return t.counts[node] }

@@ -31,6 +31,9 @@ const (
 	// CFSGetAlias returns a name under which root can open the file in the mount's root on any node, even if it is
 	// unlinked. In /dev/shm it fails with ENOLINK if this node has lost its locks on the file.
 	CFSGetAlias = CFSOwnLocks + 11
+	// CFSListLocked returns the inode numbers of all files of the mount on which this node has locks. One that the
+	// daemon does not know is 0.
+	CFSListLocked = CFSOwnLocks + 12
 	// CFSNoPID is the CFSReservation.For of a lock that no process may take: PID_MAX_LIMIT.
 	CFSNoPID = 1 << 22
 
@@ -109,6 +112,9 @@ func CFSLocks(fd int, request uintptr) ([]CFSLock, error) { return cfsList[CFSLo
 
 // CFSHeldLocks makes the request CFSListHeld.
 func CFSHeldLocks(fd int) ([]CFSHeld, error) { return cfsList[CFSHeld](fd, CFSListHeld) }
+
+// CFSLockedFiles makes the request CFSListLocked.
+func CFSLockedFiles(fd int) ([]uint64, error) { return cfsList[uint64](fd, CFSListLocked) }
 
 // CFSAlias makes the request CFSGetAlias.
 func CFSAlias(fd int) (string, error) {

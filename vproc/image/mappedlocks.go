@@ -1,20 +1,17 @@
 package image
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/inspect"
-	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
@@ -25,18 +22,11 @@ import (
 // However, if the process has taken a lock that none of its descriptors holds, and no other process can hold it, then
 // the mapping does.
 
-// takeMappedLocks finds the locks that only a mapping holds. It passes over the programs and libraries on CFS,
-// which are many and slow to ask, and whose loaders take no locks. Each has several private mappings, one with code.
+// takeMappedLocks finds the locks that only a mapping holds.
 func (s *Snapshot) takeMappedLocks() error {
-	hasCode, count, done := map[uint32]bool{}, map[uint32]int{}, map[uint32]bool{0: true}
+	done, kernel, mayBeLocked := map[uint32]bool{0: true}, sync.OnceValues(kernelLocks), s.findLockedFiles()
 	for _, a := range s.areas {
-		hasCode[a.Inode] = hasCode[a.Inode] || a.has("ex")
-		count[a.Inode]++
-	}
-	kernel := sync.OnceValues(kernelLocks)
-	for _, a := range s.areas {
-		if done[a.Inode] || s.cfs[s.Inodes[a.Inode-1].Device] && hasCode[a.Inode] && count[a.Inode] > 1 &&
-			!a.has("ms") {
+		if done[a.Inode] || !mayBeLocked(a.Inode) {
 			continue
 		}
 		done[a.Inode] = true
@@ -49,6 +39,39 @@ func (s *Snapshot) takeMappedLocks() error {
 		}
 	}
 	return nil
+}
+
+// findLockedFiles returns a function that rules out most of the CFS files. It asks once for each mount, because a
+// process maps many libraries.
+func (s *Snapshot) findLockedFiles() (mayBeLocked func(n uint32) bool) {
+	byDevice := map[uint64][]uint64{}
+	return func(n uint32) bool {
+		in := s.Inodes[n-1]
+		locked, asked := byDevice[in.Device]
+		if !asked {
+			locked = []uint64{0}
+			if s.cfs[in.Device] {
+				locked = lockedFilesAt(s.links[n-1])
+			}
+			byDevice[in.Device] = locked
+		}
+		return slices.Contains(locked, in.Number) || slices.Contains(locked, 0)
+	}
+}
+
+// lockedFilesAt is sys.CFSLockedFiles for the mount of a file. The result is {0} if that fails, as it does for a long
+// list and under an earlier cfs daemon.
+func lockedFilesAt(path string) []uint64 {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return []uint64{0}
+	}
+	defer func() { _ = unix.Close(fd) }()
+	numbers, err := sys.CFSLockedFiles(fd)
+	if err != nil {
+		return []uint64{0}
+	}
+	return numbers
 }
 
 // locksOn returns the locks of this node on the file of an area. kernel is kernelLocks.
@@ -95,15 +118,16 @@ func (s *Snapshot) takeLocksOf(a area, held []sys.CFSHeld) error {
 	}
 	in := s.Inodes[a.Inode-1]
 	movable := !in.Unlinked && (s.keeper == nil || s.cfs[in.Device])
+	others := &lockHolders{s: s, area: a}
 	for _, h := range held {
 		own, i := h.PID == uint32(s.p.PID), slices.Index(described, h.CFSLock)
 		switch {
 		case own && h.Flock && movable:
 			flocks = append(flocks, &Lock{Kind: "FLOCK", Write: h.Write, Moves: s.keeper != nil, Pid: h.PID})
-		case !own && usesFile(int(h.PID), a):
+		case !own && others.claim(h):
 		case i >= 0:
 			described = slices.Delete(described, i, i+1)
-		case own || !s.isLockedElsewhere(a):
+		case own || !others.hasEnded(h):
 			return fmt.Errorf("the mapping may hold a lock that cannot be carried; %w when the lock is released",
 				socket.ErrBusy)
 		}
@@ -114,23 +138,8 @@ func (s *Snapshot) takeLocksOf(a area, held []sys.CFSHeld) error {
 	return nil
 }
 
-// usesFile reports whether a process has the file of an area open or mapped.
-func usesFile(pid int, a area) bool {
-	pid = proc.Task(pid)
-	fds, _ := proc.Numbers(pathOf(pid, "fd")) // empty if it has exited
-	if slices.ContainsFunc(fds, func(fd int) bool {
-		var st unix.Statx_t
-		err := unix.Statx(unix.AT_FDCWD, holder{pid, fd}.path(), unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &st)
-		return err == nil && a.file == fmt.Sprintf("%02x:%02x %d", st.Dev_major, st.Dev_minor, st.Ino)
-	}) {
-		return true
-	}
-	areas, _ := areasOf(pid, "maps") // likewise
-	return slices.ContainsFunc(areas, func(o area) bool { return o.file == a.file })
-}
-
 // isLockedElsewhere reports whether a descriptor of another process, or a mapping that stays, may hold a lock on the
-// file of an area. It is slow, and only for a lock whose taker no longer has the file or is not known.
+// file of an area. It is slow.
 func (s *Snapshot) isLockedElsewhere(a area) bool {
 	in := s.Inodes[a.Inode-1]
 	all := others{files: map[string][]holder{},
@@ -171,8 +180,7 @@ func locksOfOpenFiles(text, file string) (locks []sys.CFSHeld) {
 		if len(w) != 8 || w[1] != "FLOCK" && w[1] != "OFDLCK" || w[5] != strings.Replace(file, " ", ":", 1) {
 			continue
 		}
-		pid, _ := strconv.Atoi(w[4]) // the kernel has written it; OFDLCK has -1
-		locks = append(locks, sys.CFSHeld{CFSLock: parseLock(w).ofCFS(), PID: uint32(max(pid, 0))})
+		locks = append(locks, parseHeld(w))
 	}
 	return locks
 }
@@ -202,27 +210,6 @@ func (s *Snapshot) takeMappedLock(a area, locks []*Lock) error {
 	}
 	a.Lock, in.Watched = locks[0], true // no other file will do
 	return nil
-}
-
-// mayHaveLocks is false if the descriptor has been closed, or no lock was taken through it.
-func (h holder) mayHaveLocks(onCFS bool) bool {
-	if !onCFS {
-		info, _ := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
-		return bytes.Contains(info, []byte("\nlock:"))
-	}
-	pidfd, err := unix.PidfdOpen(h.pid, 0)
-	fd := -1
-	if err == nil {
-		fd, err = unix.PidfdGetfd(pidfd, h.fd, 0)
-		_ = unix.Close(pidfd)
-	}
-	if err != nil {
-		return !errors.Is(err, unix.EBADF) && !errors.Is(err, unix.ESRCH)
-	}
-	defer func() { _ = unix.Close(fd) }()
-	_, _ = unix.IoctlRetInt(fd, sys.CFSSkipFlush) // an earlier cfs daemon does not know it
-	locks, err := ManagedLocks(fd)
-	return len(locks) > 0 || err != nil && !errors.Is(err, unix.EBADF) // that is for O_PATH
 }
 
 // otherUser returns another process that has the file of an area mapped, or open with locks; or 0.
