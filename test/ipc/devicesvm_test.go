@@ -17,15 +17,16 @@ import (
 	"ssi/test/harness"
 )
 
-// kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there.
+// kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there. The first must run
+// before any remote device has been opened.
 var kernelScripts = []deviceScript{
-	{"log", `there mknod /dev/log3 c 1 11; devices hold $R/log3 r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
-there rm /dev/log3; soon unused`, `1`},
 	{"lazy", `grep -c '^cuse\|^nbd' /proc/modules; stat -c %F $R/rtc0 $R/vdb; ls -lL $R/{rtc,vd,disk/by-id/,ttyS}* >/dev/null 2>&1
 ls /dev/ssi /dev/nbd* 2>/dev/null; there stat -c %F /cluster/node1/dev/vda /cluster/node1/dev/ttyS0
 there sh -c 'head -c 2048 /cluster/node1/dev/vda | md5sum' | cmp - <(head -c 2048 /dev/vda | md5sum)
 there devices open /cluster/node1/dev/vda x`,
 		`0 character special file block special file block special file character special file EBUSY`},
+	{"log", `there mknod /dev/log3 c 1 11; devices hold $R/log3 r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
+there rm /dev/log3; soon unused`, `1`},
 	{"serial", `stty -F $R/ttyS1 19200 raw -echo clocal; there stty -F /dev/ttyS1 speed
 hold devices cat $R/ttyS1 r; echo hello >$R/ttyS1; line; printf . >$R/ttyS1; end
 [ $(devices ioctl $R/ttyS1 w 0x5415) = $(there devices ioctl /dev/ttyS1 w 0x5415) ] && echo lines
