@@ -2,6 +2,7 @@ package migrate_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -20,8 +21,8 @@ import (
 	"ssi/test/harness"
 )
 
-// roundPackages are the packages that testdata/round.sh and kexec need.
-const roundPackages = "curl,default-jre-headless,gcc,kexec-tools,libc6-dev,make,nginx-light,nodejs,postgresql,python3," +
+// roundPackages are the packages that testdata/round.sh and kexec need. Debian's Node.js is too old; see addNode.
+const roundPackages = "curl,default-jre-headless,gcc,kexec-tools,libc6-dev,make,nginx-light,postgresql,python3," +
 	"tmux,vim,xz-utils"
 
 // roundTime limits the reboot of three emulated machines.
@@ -35,6 +36,16 @@ cp "$4" srv/initrd1; cp "$5" srv/initrd2; cp "$6" srv/initrd3`, root, k.Image, k
 		m.DirectInitramfs(1), m.DirectInitramfs(2), m.DirectInitramfs(3)).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("add a kernel: %w: %s", err, out)
+	}
+	return nil
+}
+
+// addNode copies this machine's Node.js into a root.
+func addNode(t *testing.T, root string) error {
+	out, err := exec.Command("sh", "-ec", `cp "$1" "$0/usr/bin/node"; chroot "$0" node --version`, root,
+		testkit.Program(t, "node")).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("add Node.js: %w: %s", err, out)
 	}
 	return nil
 }
@@ -114,7 +125,7 @@ func TestMachinesRollingReboot(t *testing.T) {
 	older, newer := vmtest.OlderKernel(t), vmtest.CloudKernel(t)
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Direct: true, Unencrypted: true, Count: 3, Voters: 3,
 		Kernel: vmtest.OlderKernel, ExtraPackages: roundPackages, Files: roundFiles(t),
-		Prepare: func(root string) error { return addKernel(t, root, newer) }})
+		Prepare: func(root string) error { return errors.Join(addKernel(t, root, newer), addNode(t, root)) }})
 	reboots := func(s *vm.Spec) { s.Reboot, s.Memory = true, 2048 }
 	m.First = m.StartInstalled("first", 1, disk, reboots)
 	m.InitClusterInCFS()
