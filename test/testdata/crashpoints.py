@@ -43,6 +43,8 @@ SCENARIOS = {
     "confined": ("parent:2 files signals zombie seccomp confine parent:1", {1: [("batch", 2), ("sigqueue", 2)]}),
     "removed": ("removed parent:2 parent:1", {1: [("batch", 1)]}),
     "removed-away": ("parent:2 removed parent:1", {1: []}),
+    "ring": ("ring owner parent:2 parent:1", {1: [("batch", 2)], 2: []}),
+    "ring-on": ("ring owner parent:2 parent:3", {2: [], 3: []}),
     "mirror": ("parent:2 fork parent:1", {1: [("batch", 2)], 2: []}),
     "leave": ("parent:2 fork parent:3", {1: [("memfd_create", 1)], 2: [("exec", 1), ("detach", 1)], 3: []}),
     "filtered": ("parent:2 fork seccomp parent:3", {2: []}),

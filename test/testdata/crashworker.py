@@ -60,6 +60,26 @@ def signals():
     return check
 
 
+def ring():
+    """An io_uring, whose positions the kernel and the process must agree on."""
+    def check():
+        words[1] += 1  # the tail of the submission queue; a blank entry is a no-op
+        done = libc.syscall(426, fd, 1, 1, 1, 0, 0) == 1 and words[3] == words[1]
+        words[2] = words[3]
+        return done
+
+    fd = libc.syscall(425, 4, ctypes.create_string_buffer(120))
+    libc.mmap.restype = ctypes.c_void_p
+    words = (ctypes.c_uint32 * 4).from_address(libc.mmap(None, 4096, 3, 1, fd, ctypes.c_long(0)))
+    return check
+
+
+def owner():
+    file = open("/srv/crash/owned", "w")
+    fcntl.fcntl(file, fcntl.F_SETOWN, os.getpid())
+    return lambda: fcntl.fcntl(file, fcntl.F_GETOWN) == os.getpid()
+
+
 def zombie():
     if (pid := os.fork()) == 0:
         os._exit(5)
