@@ -33,7 +33,7 @@ var machineMoves = []machineMove{
 		`(ok \d+ ){5}status 0`},
 	// The surrogate of onnode keeps inherited regular files for their locks: here descriptor 9, the shell's trace.
 	{"surrogate", `small() { ls /proc/.local/$P/fd; awk '/^VmRSS/ { print $2 <= 16 ? "small" : $2 }' /proc/.local/$P/status; }
-run ssi onnode 2 cat; ask a; small; end; run cat; ask b; to 2; small; kill $P; end 2>/dev/null`, "a 9 small status 0 b small status 143"},
+run ssi onnode 2 cat; ask a; small; end; run cat; ask b; to 2; small; kill $P; cat <&4; end 2>/dev/null`, "a 9 small status 0 b small status 143"},
 	{"children", "run " + parent + `; ask 0; to 2
 ask 'wait(0), os.kill(kids[2].pid, 19), wait(2, os.WUNTRACED), kids[2].kill(), wait(2)'; to 1
 ask 'kids[1].communicate(b"it")[0].strip(), kids[1].returncode, kids[3].terminate(), wait(3)'; end`,

@@ -54,6 +54,11 @@ ln first second; rm first; was=$(ask 'os.fstat(3)[:2]')
 for n in 2 3 1 2; do migrate $([ $n = 3 ] && echo --memory pre) $n $P >/dev/null; ask "os.write(3, b'$n'), os.write(4, b'$n'), os.fstat(3)[:2] == $was"; done
 ask 'os.pread(3, 9, 0), os.fstat(3).st_nlink, os.fstat(4).st_nlink'; end; cat second`,
 		"^\\(3, 4\\)\n(\\(1, 1, True\\)\n){4}\\(b'2312', 0, 1\\)\nstatus 0\n2312$")
+	// The home node has just shown the process as a remote one when it returns and opens its own files in /proc again.
+	c.Expect(nil, program+`ask 'os.open("/proc/self/stat", 0), os.chdir("/proc/self")'
+for n in 2 1 2 1 2 1 2 1; do migrate $n $P >/dev/null; cat /proc/$P/stat >/dev/null
+ask 'os.readlink("/proc/self/fd/3"), os.getcwd()' | sed "s/$P/P/g"; done; end`,
+		"^\\(3, None\\)\n(\\('/proc/.local/P/stat', '/proc/.local/P'\\)\n){8}status 0\n$")
 	c.Expect(nil, program+`ask 'listen()'; for n in 2 3 1; do migrate $n $P >/dev/null; ask 'signalled(0), signalled(0)'
 bash -c 'echo x >/dev/udp/127.0.0.1/4711'; ask 'signalled(20), s.recv(1)'; done; end`,
 		"^None\n(\\(True, False\\)\n\\(True, b'x'\\)\n){3}status 0\n$")

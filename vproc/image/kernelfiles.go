@@ -175,11 +175,29 @@ func reopenOfKernel(r *Restorer, _ *File) (int, error) {
 }
 
 func finishOfKernel(r *Restorer, f *File, _ *inject.Batch) error {
-	fd, err := r.p.Main().Call("open "+string(f.Path), unix.SYS_OPENAT, unix.AT_FDCWD, string(f.Path), f.Flags)
+	path := r.localTaskPath(string(f.Path))
+	fd, err := r.p.Main().Call("open "+string(f.Path), unix.SYS_OPENAT, unix.AT_FDCWD, path, f.Flags)
 	if err != nil {
 		return err
 	}
 	return r.settle(f, fd)
+}
+
+// localTaskPath returns the kernel's own path for a file in /proc of the process, or of one that arrives with it. The
+// clusterwide /proc may still show them on the source. Other paths are returned unchanged.
+func (r *Restorer) localTaskPath(path string) string {
+	t := taskFileAt(path)
+	if t.pid != r.PID() && !slices.Contains(r.Members, int32(t.pid)) {
+		return path
+	}
+	local := "/proc/.local/" + t.dir + "/" + t.name
+	fd, err := unix.Openat2(r.root, local, &unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT})
+	if err != nil { // there is no process space, or only that has the file
+		return path
+	}
+	_ = unix.Close(fd)
+	return local
 }
 
 // settle makes what the process has just opened the file f.
