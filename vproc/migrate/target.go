@@ -104,7 +104,9 @@ func (t *target) serve(home id.Node, req *protocol.Request, outline *image.Proce
 	eng := t.engine
 	eng.awaitPending(t.pid)
 	// Local relatives may signal a task that already has the PID, so it is borrowed only for a frozen process.
-	if outline != nil && (eng.c.Host.IsIntermediate(t.pid) || eng.c.Host.IsPlaceholder(t.pid)) {
+	// After a wrong guess, the task may remain as an intermediate surrogate, which the process must then replace.
+	if outline != nil && (eng.c.Host.IsIntermediate(t.pid) || eng.c.Host.IsPlaceholder(t.pid) ||
+		outline.FitsOldTask() != nil) {
 		return true
 	}
 	done := eng.addPending(t.pid, func() {
