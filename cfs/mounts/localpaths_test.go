@@ -178,4 +178,9 @@ func TestUsable(t *testing.T) {
 	self[19] = 0
 	testkit.WriteFile(t, shell, self, 0o755)
 	fails("programs are for EM_PPC64")
+	// The caller tries another version of NFS after EIO, so it needs the cause of a failed read.
+	testkit.Must(t, errors.Join(os.Remove(shell), os.Mkdir(shell, 0o755)))
+	if err := CheckUsable(root); !errors.Is(err, unix.EISDIR) {
+		t.Errorf("an unreadable shell: %v", err)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"debug/elf"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"runtime"
@@ -34,6 +35,9 @@ func CheckUsable(dir string) error {
 	}
 	f := os.NewFile(uintptr(fd), shell)
 	defer func() { _ = f.Close() }()
+	if _, err := f.Read(make([]byte, 1)); err != nil && !errors.Is(err, io.EOF) { // package elf would hide the cause
+		return fmt.Errorf("in the root: %w", err)
+	}
 	program, err := elf.NewFile(f)
 	if err != nil {
 		return fmt.Errorf("the root's %s is not an ELF executable: %w", shell, err)
