@@ -34,7 +34,8 @@ type Control struct {
 	mu      sync.Mutex
 	flushes map[string]*semaphore.Weighted // see flushSlots
 	plan    Plan
-	kept    bool // PID 1 has the plan, and runs the role
+	lease   Lease // the latest
+	kept    bool  // PID 1 has the plan, and runs the role
 	// How many plans it was given, and how many of them the role is known to have read.
 	written, heeded int
 }
@@ -94,6 +95,9 @@ func (c *Control) put(p Plan) error {
 		return err
 	}
 	if err := makeDir(); err != nil {
+		return err
+	}
+	if err := c.lease.publish(); err != nil { // a client that finds none would not notice that the node was paused
 		return err
 	}
 	l, err := c.keep.Listen("cfs", "unix", socket) // calls wait there while the role starts

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// leaseFile has the node's Lease. It is written at the first renewal after the first mount.
+	// leaseFile has the node's Lease. It is written before the first mount, and at each renewal after that.
 	leaseFile = Dir + "/.lease"
 	// minWakeTime is how long the daemon can stay stopped while its lease is about to end, or has ended.
 	minWakeTime = 50 * time.Millisecond
@@ -33,9 +33,21 @@ type Lease struct {
 	Until       time.Duration // a sys.Boottime
 }
 
-// Renew publishes the lease to the clients, if the node has any.
+// Renew publishes the lease to the clients. If the node has none yet, it keeps the lease for the first.
 func (c *Control) Renew(l Lease) error {
-	if !c.runs() {
+	c.mu.Lock()
+	c.lease = l
+	runs := c.kept
+	c.mu.Unlock()
+	if !runs {
+		return nil
+	}
+	return l.publish()
+}
+
+// publish does nothing for the zero Lease.
+func (l Lease) publish() error {
+	if l == (Lease{}) {
 		return nil
 	}
 	return whole.Write(leaseFile, 0o600, wire.Append(nil, l))
