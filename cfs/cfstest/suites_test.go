@@ -94,8 +94,9 @@ func TestSuiteFio(t *testing.T) {
 
 func TestSuiteDbench(t *testing.T) {
 	c := startSuite(t, "dbench")
+	// dbench reports a failure of semget(2) if that returns the ID 0, as it does first after a boot.
 	onBoth(t, c, "Throughput", `mkdir "$1" && dbench -D "$1" -t 20 2 >"$1.out" 2>&1; status=$?
-		cat "$1.out"; ! grep -qE 'ERROR|failed' "$1.out" && exit $status`)
+		cat "$1.out"; ! grep -v 'create barrier semaphore' "$1.out" | grep -qE 'ERROR|failed' && exit $status`)
 	testkit.Must(t, allAgree(c))
 }
 
