@@ -75,6 +75,7 @@ type Space struct {
 	remote         *remote.Remote
 	rexecve        *ptrace.Server
 	files          *procfs.Node
+	transits       *procfs.Transits
 	locks          *locktab.Table
 	level          *leveller.Leveller
 	locations      *place.Table
@@ -105,6 +106,10 @@ func Open(c Config) (s *Space, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the table of surrogates: %w", err)
 	}
+	if s.transits, err = procfs.OpenTransits("/proc"); err != nil {
+		return nil, fmt.Errorf("open the records of migrating processes: %w", err)
+	}
+	where.WatchStages(s.transits.Advance)
 	s.locations, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
 	s.adoption = adoption.New(adoption.Config{Cluster: c.Cluster, Log: c.Log, Reserved: s.pidRange.Open,
 		Rexecd: func(ctx context.Context, r adoption.Request, reply any) error {
@@ -186,7 +191,7 @@ func Open(c Config) (s *Space, err error) {
 	if s.files, err = procfs.NewNode("/proc", self, where.Here, where.Hidden); err != nil {
 		return nil, err
 	}
-	s.files.Goto = migrations{s}.handleGoto
+	s.files.Goto, s.files.Transits = migrations{s}.handleGoto, s.transits
 	procfs.Register(t, s.files)
 	s.locks = locktab.New(locktab.Config{Peers: peers{c.Cluster}, Sources: c.LockSources, Shared: c.SharedMounts,
 		Mounts: s.usersMounts, Log: c.Log}, t)
@@ -296,6 +301,9 @@ func (s *Space) Close() {
 	}
 	if s.files != nil {
 		_ = s.files.Close() // read-only
+	}
+	if s.transits != nil {
+		_ = s.transits.Close() // the next daemon removes what is left
 	}
 	if s.rexecve != nil {
 		if err := s.rexecve.Close(); err != nil {

@@ -10,14 +10,15 @@ import (
 
 // whileMigrating is a script that runs the command $PROBE repeatedly on each of $NODES, while process $P leaves home,
 // moves on and returns. Each success adds a line to $D/probedN. Node 1 is the home node, and node 4 takes no part.
+// $OPTION is passed to migrate.
 func whileMigrating() string {
 	return fmt.Sprintf(`export P D PROBE
 for n in $NODES; do
-	onnode $n setsid -w bash -c 'until [ -e $D/moved ]; do eval "$PROBE" >/dev/null || exit; echo >>$D/probed$0; done' $n &
+	onnode $n setsid -w bash -c 'until [ -e $D/moved ]; do eval "$PROBE" >/dev/null || { echo "on node $0"; exit 1; }; echo >>$D/probed$0; done' $n &
 	probes="$probes $!"
-	until [ -e $D/probed$n ]; do sleep 0.01; done
+	until [ -e $D/probed$n ] || ! kill -0 $! 2>/dev/null; do sleep 0.01; done
 done
-for round in $(seq %d); do for n in 2 3 1 3 2 1; do migrate $n $P >/dev/null; done; done
+for round in $(seq %d); do for n in 2 3 1 3 2 1; do migrate $OPTION $n $P >/dev/null; done; done
 : >$D/moved; for probe in $probes; do wait $probe || echo failed; done
 `, harness.Rounds(3, 30))
 }
@@ -42,6 +43,30 @@ func TestLookupDuringMigration(t *testing.T) {
 D=$(mktemp -dp /srv) NODES='%s' PROBE='%s'
 %s kill $P`, probe.nodes, probe.command, whileMigrating()), "^$")
 		})
+	}
+}
+
+// TestProcDuringMigration: /proc has a migrating process under its own name, on every node.
+func TestProcDuringMigration(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartOneRoot(t, 4)
+	for _, option := range []string{"", "-j"} {
+		for name, probe := range map[string]string{
+			"listing": `[ $(ls /proc | grep -cx $P) = 1 ]`,
+			"exists":  `[ -d /proc/$P ]`,
+			"comm":    `read name </proc/$P/comm && [ $name = sleep ]`,
+			"environ": `grep -qz ^PATH= /proc/$P/environ`,
+			"pgrep":   `[ "$(pgrep -xf "sleep 60[0]")" = $P ]`,
+			"ps":      `[ "$(ps -o comm= -p $P)" = sleep ]`,
+		} {
+			c.Subtest(name+option, func(c *harness.Cluster) {
+				c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='1 3 4' PROBE='%s' OPTION=%s
+setsid -f sh -c 'echo $$ >$0/pid; exec sleep 600' $D </dev/null >/dev/null 2>&1
+until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
+%s ssi kill $P; while [ -d /proc/$P ]; do sleep 0.01; done`, probe, option, whileMigrating()), "^$")
+			})
+		}
 	}
 }
 

@@ -95,7 +95,7 @@ type GuestProcess interface {
 	AdoptChildren(children []*image.Child)
 	// StoreCommand stores the command for the next rexecd. Otherwise Serve does that.
 	StoreCommand()
-	// SetArriving makes requests for a recovered process wait, as Create does for a new one.
+	// SetArriving makes requests for a recovered or returning process wait, as Create does for a new one.
 	SetArriving(is bool)
 	// Publish announces, after the commit, that the process runs on this node.
 	Publish()

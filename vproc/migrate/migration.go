@@ -65,7 +65,7 @@ func (g group) attempt(eng *Engine) (err error) {
 }
 
 // migrateFrozen performs steps 3 to 5. The child of rfork starts here, because it is created frozen.
-func (g group) migrateFrozen(eng *Engine) error {
+func (g group) migrateFrozen(eng *Engine) (err error) {
 	var set *image.Set
 	if len(g) > 1 || len(g) == 1 && g[0].tree != nil {
 		set = image.NewSet(g[0].Token[:], eng.c.Node, g.processes())
@@ -78,6 +78,12 @@ func (g group) migrateFrozen(eng *Engine) error {
 	if err != nil {
 		return err
 	}
+	thaw := g.announceFreeze()
+	defer func() {
+		if err != nil {
+			thaw()
+		}
+	}()
 	if err := g.restore(eng, requests); err != nil {
 		return err
 	}
@@ -253,6 +259,8 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 // restoreHome is step 4 on the home node, where the surrogate becomes the process again. That is irreversible, so it
 // waits until the whole image is here, the source has committed, and the caller has put back its input and connected.
 func (t *target) restoreHome(in *image.Reader) error {
+	t.cmd.SetArriving(true)
+	defer t.cmd.SetArriving(false)
 	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
 	if err != nil {
 		return err

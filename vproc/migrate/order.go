@@ -56,9 +56,10 @@ const (
 	replyLeftHome    = protocol.KindPlaced // a process (4 bytes) has left its home
 	replyDone        = protocol.KindExit   // a list of api.Migration as JSON; or KindError
 
-	replyCommitting = protocol.KindSignal // the commit is next, with a job's PIDs; answered by commitAck
-	replyCommitted  = protocol.KindClosed // a process (4 bytes) runs on the target
-	replyIndirect   = protocol.KindWanted // a direct order was not started; replaces replyDone
+	replyFrozen     = protocol.KindStopped // the PIDs that the target is about to restore; none if that has failed
+	replyCommitting = protocol.KindSignal  // the commit is next, with a job's PIDs; answered by commitAck
+	replyCommitted  = protocol.KindClosed  // a process (4 bytes) runs on the target
+	replyIndirect   = protocol.KindWanted  // a direct order was not started; replaces replyDone
 )
 
 // The bytes that the node daemon may send after the orders.
@@ -110,6 +111,8 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 		defer context.AfterFunc(ctx, func() { _, _ = daemon.Write([]byte{cancelOrder}) })()
 	}
 	var committing []id.PID // the members of a job
+	thaw := func() {}
+	defer func() { thaw() }()
 	for in := (protocol.FrameReader{R: daemon}); ; {
 		switch k, data, err := in.Next(); {
 		case err != nil:
@@ -133,6 +136,11 @@ func (co *Coordinator) submit(ctx context.Context, g group, direct bool) error {
 			pid := id.PID(binary.BigEndian.Uint32(data))
 			co.c.Places.Away(pid, m.To)
 			co.c.WatchSurrogate(pid)
+		case k == replyFrozen:
+			frozen := make([]id.PID, len(data)/4)
+			wire.Decode(data, frozen)
+			thaw()
+			thaw = co.c.Places.Freeze(frozen)
 		case k == replyCommitting:
 			committing = make([]id.PID, len(data)/4)
 			wire.Decode(data, committing)
@@ -171,8 +179,22 @@ func (co *Coordinator) beginCommit(g group, members []id.PID) (end func()) {
 	}
 }
 
-// announceCommit has the node daemon hold back further signals to the processes. A guest waits for that, because it
-// leaves no surrogate that would forward them. If the node daemon has died, it sends no signals.
+// announceFreeze has the node daemon record the processes for /proc, while they are still here. thaw withdraws that.
+func (g group) announceFreeze() (thaw func()) {
+	if len(g) == 0 || g[0].DryRun {
+		return func() {}
+	}
+	var pids []byte
+	for _, m := range g {
+		pids = wire.Append(pids, m.PID)
+	}
+	g[0].reply(replyFrozen, pids...)
+	return func() { g[0].reply(replyFrozen) }
+}
+
+// announceCommit has the node daemon hold back further signals to the processes, and waits for that: a guest leaves no
+// surrogate that would forward them, and the answer shows that announceFreeze has taken effect. If the node daemon has
+// died, it sends no signals.
 func (g group) announceCommit() {
 	m := g[0]
 	if !m.ReportCommit {
@@ -185,9 +207,6 @@ func (g group) announceCommit() {
 		}
 	}
 	m.reply(replyCommitting, members...)
-	if !slices.ContainsFunc(g, func(m *source) bool { return m.Guest }) {
-		return
-	}
 	select {
 	case <-m.daemon.acks:
 	case <-time.After(protocol.OpenTimeout):

@@ -107,7 +107,7 @@ func (eng *Engine) recoverTarget(m *interrupted, sockets *steer.Arrival) *target
 		atHome: s.Request != nil, query: s.Query, record: m.record, stored: m.storedMigration,
 		kept: descriptors(m.files[:min(len(m.files), 1+s.Held.Count())]...),
 		cmd:  eng.c.Host.Readmit(s.Query.Session.Token, s.Request)}
-	if t.cmd != nil && !t.atHome {
+	if t.cmd != nil {
 		t.cmd.SetArriving(true)
 	}
 	if t.ready.Store(true); s.Job {
@@ -126,9 +126,8 @@ func (t *target) finish(m *interrupted) {
 		if replacing && !surrogate.Is(int(t.pid)) { // it has no caller that would connect
 			t.cmd.Decide(true)
 		}
-		if err = t.complete(m); !t.atHome {
-			t.cmd.SetArriving(false)
-		}
+		err = t.complete(m)
+		t.cmd.SetArriving(false)
 	}
 	t.engine.log.Info("finished an interrupted migration to this node", "op", "migrate", "pid", t.pid, "err", err)
 	if err == nil {

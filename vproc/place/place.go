@@ -13,7 +13,7 @@
 // the rexecd daemon reports the processes that it runs for other nodes.
 //
 // Around the commit of a migration, no node runs the process. A Search waits for the end of that interval, Table.Hold
-// keeps a signal out of it, and Moves lets a request to all nodes find the process.
+// keeps a signal out of it, and Moves lets a request to all nodes find the process. /proc follows the Stage.
 //
 // The package has no goroutines. Table.mu is held while notifying the watcher of a change, so the watcher must not
 // query the table. The table has at most as many entries as the node has processes, requests and recent migrations.
@@ -44,13 +44,15 @@ type Table struct {
 	here     map[id.PID]bool    // processes that live here for surrogates of other nodes
 	standIns map[id.PID]bool
 	watch    func(Snapshot)
+	stage    func(Stage, ...id.PID)
 	transits
 }
 
 // New makes the table of node self.
 func New(self id.Node) *Table {
 	return &Table{self: self, away: map[id.PID]id.Node{}, here: map[id.PID]bool{}, standIns: map[id.PID]bool{},
-		held: map[id.PID]id.Node{}, transits: newTransits(), watch: func(Snapshot) {}}
+		held: map[id.PID]id.Node{}, transits: newTransits(), watch: func(Snapshot) {},
+		stage: func(Stage, ...id.PID) {}}
 }
 
 // Snapshot is where processes live.
@@ -149,6 +151,9 @@ func (t *Table) Surrogates() []id.PID {
 
 // SetHere notes whether pid lives here for its surrogate elsewhere.
 func (t *Table) SetHere(pid id.PID, is bool) {
+	if is {
+		t.stage(Reported, pid)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if is && t.arriving[pid] {
@@ -176,6 +181,7 @@ func set(m map[id.PID]bool, pid id.PID, is bool) {
 // ForgetGuests forgets what lives or stands here for other nodes: all of it is told anew.
 func (t *Table) ForgetGuests() {
 	t.mu.Lock()
+	defer t.stage(Arrived, slices.Collect(maps.Keys(t.arriving))...)
 	defer t.mu.Unlock()
 	clear(t.here)
 	clear(t.held)

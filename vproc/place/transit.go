@@ -50,6 +50,11 @@ func newTransits() transits {
 
 // SetArriving records whether a process is migrating to this node.
 func (t *Table) SetArriving(pid id.PID, is bool) {
+	if is {
+		t.stage(Arriving, pid)
+	} else {
+		defer t.stage(Arrived, pid)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	set(t.arriving, pid, is)
@@ -96,6 +101,7 @@ func (t *Table) BeginCommit(ctx context.Context, pids []id.PID) {
 
 // EndCommit records that a departing process runs on its target.
 func (t *Table) EndCommit(pid id.PID) {
+	defer t.stage(Left, pid)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d := t.leaving[pid]

@@ -211,7 +211,7 @@ func (t *tree) answer(ctx context.Context, r *fuse.Request, n uint64, q *questio
 	}
 	s := &answer{node: n, asker: w, at: time.Now()} // before home is asked: what changes meanwhile is newer
 	also := t.others(w)
-	rep, e := t.fetch(ctx, q.node, q.request(c, also))
+	rep, e := t.follow(ctx, q.node, q.request(c, also))
 	if e == errOutage {
 		return nil, errOutage
 	} else if e != 0 {

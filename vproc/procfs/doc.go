@@ -38,6 +38,7 @@
 // surrogate only while no other node publishes the process. Placeholder processes (package standin) are hidden: their
 // PIDs resolve to the processes that they represent. place.go explains how this holds from the moment a process is
 // created. The tracer of a surrogate always sees the surrogate, because /proc must agree with ptrace(2) and wait(2).
+// transit.go explains how a process stays visible while it migrates.
 //
 // # Creating the view
 //
@@ -81,11 +82,12 @@
 // Run has two goroutines that read requests until the process exits, one per request that queries other nodes, and one
 // per node being polled. One more polls while the table is in use, one invalidates dentries, and one reads from the
 // node daemon. Relay has one goroutine per connection and per query (up to maxQuestions). Fetcher has one per file
-// being read (up to maxFetches). Publisher has none.
+// being read (up to maxFetches). Publisher has none. Transits has a timer.
 //
 // All locks are leaf locks: Table.mu, tree.mu, the lock of tree.slow, answers.mu, callers.mu, listings.mu,
-// refresher.mu, walkers.mu, clocks.mu, the locks of threads, Link.mu, Link.write and Publisher.turn. None is held
-// while notifying the kernel or querying a node, but Publisher.turn and clocks.mu are held during a scan of /proc.
+// refresher.mu, walkers.mu, clocks.mu, the locks of threads, Link.mu, Link.write and Transits.mu; the last is taken
+// under Publisher.turn. None is held while notifying the kernel or querying a node, but Publisher.turn and clocks.mu
+// are held during a scan of /proc.
 //
 // # Limits
 //

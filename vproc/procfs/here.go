@@ -87,6 +87,10 @@ func (t *tree) lookupHere(r *fuse.Request, pid id.PID) {
 		t.foundHere(r, hereID(pid, 0, hereDir), 0)
 		return
 	}
+	if t.transits.get(pid).GetState() == Transit_FROZEN { // the kernel's directory is about to go
+		t.foundHere(r, hereID(pid, 0, hereDir), 0)
+		return
+	}
 	t.foundHere(r, localPID(pid), t.walkers.ttl(r.PID, pid))
 }
 
@@ -116,7 +120,11 @@ func (t *tree) here(i ident) (object, bool) {
 	name := hereName(i.pid, tid)
 	var st unix.Stat_t
 	if err := unix.Fstatat(int(t.real.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return object{}, false
+		if what != hereDir {
+			return object{}, false
+		}
+		p := t.transits.get(i.pid).GetProcess()
+		return object{attr: fuse.Attr{Mode: dir, Nlink: 1, UID: p.GetUid(), GID: p.GetGid()}}, p != nil
 	}
 	o := object{attr: fuse.Attr{Mode: st.Mode, Mtime: time.Unix(st.Mtim.Unix()), Nlink: uint32(st.Nlink), UID: st.Uid,
 		GID: st.Gid}, ttl: hereTTL}
@@ -155,6 +163,10 @@ func (t *tree) childHere(r *fuse.Request, i ident) {
 			return
 		}
 		r.Error(unix.ENOENT)
+		return
+	}
+	if n, ok := t.recordedFile(i.pid, r.Name); ok && tid == 0 {
+		t.found(r, n)
 		return
 	}
 	dir := hereName(i.pid, tid)

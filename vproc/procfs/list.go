@@ -170,6 +170,11 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 			t.fail(r, e)
 			return
 		}
+		if r.Node == rootID && slow && !partial && !t.localOnly(r) {
+			var complete bool
+			items, complete = t.addMigrants(items)
+			partial = !complete
+		}
 		if partial && t.lostContact(began) { // reading these processes would wait or fail
 			items = slices.DeleteFunc(items, func(one item) bool {
 				i := split(one.node)
@@ -230,7 +235,7 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 			add(f, taskFiles[f].name, i.thread(tid, f), taskFiles[f].mode)
 		}
 	case i.kind == kindRemote && i.file() == fileDir:
-		if t.table.on(i.node, i.pid) == nil {
+		if q, _ := t.processOn(i); q == nil {
 			return nil, unix.ENOENT
 		}
 		for f := 1; f < len(files); f++ {
@@ -248,7 +253,7 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 
 // listOf is the names in a directory within that of a process elsewhere.
 func (t *tree) listOf(ctx context.Context, r *fuse.Request, i ident) ([]item, unix.Errno) {
-	q := t.table.on(i.node, i.pid)
+	q, _ := t.processOn(i)
 	if q == nil {
 		return nil, unix.ENOENT
 	}
@@ -265,8 +270,8 @@ func (t *tree) listOf(ctx context.Context, r *fuse.Request, i ident) ([]item, un
 	case f != fileFD && f != fileFDInfo && f != fileTask:
 		return nil, unix.ENOTDIR
 	}
-	rep, e := t.ask(ctx, r,
-		&question{node: i.node, pid: i.pid, path: files[f].name, what: What_LIST, stranger: f == fileTask})
+	names := &question{node: i.node, pid: i.pid, path: files[f].name, what: What_LIST, stranger: f == fileTask}
+	rep, e := t.follow(ctx, i.node, names.request(t.callerFor(r, names).Caller, nil))
 	if e == 0 {
 		e = unix.Errno(rep.GetErrno())
 	}
@@ -301,6 +306,11 @@ func byKey(a, b item) int { return cmp.Compare(a.key, b.key) }
 // firstPID is where the keys of PIDs begin in /proc; the names before are in the
 // order of the kernel, as in proc(5).
 const firstPID = 1 << 16
+
+// processItem is the name of a process. Local ones are links, and said to be directories: programs look for those.
+func processItem(pid id.PID, node uint64) item {
+	return item{firstPID + uint64(pid), pidName(pid), node, unix.S_IFDIR}
+}
 
 // listRoot is the names in /proc: those of the node, and the processes of all
 // nodes in the order of their PIDs, or of this one only.
@@ -339,29 +349,26 @@ func (t *tree) listRoot(localOnly bool) ([]item, unix.Errno) {
 		key++
 	}
 	all = append(all, item{key, "cluster", clusterID, unix.S_IFDIR})
-	// Local ones are links, and said to be directories: programs look for those.
-	process := func(pid id.PID, node uint64) item {
-		return item{firstPID + uint64(pid), pidName(pid), node, unix.S_IFDIR}
-	}
+	transits := t.transits.list()
 	slices.Sort(local)
 	t.settle(local)
 	for _, pid := range local {
 		for len(remote) > 0 && remote[0].pid < pid {
-			all = append(all, process(remote[0].pid, processID(remote[0].node, remote[0].pid).number()))
+			all = append(all, processItem(remote[0].pid, processID(remote[0].node, remote[0].pid).number()))
 			remote = remote[1:]
 		}
-		switch q, here := t.place(pid); {
+		switch q, here := t.place(pid, transits[pid]); {
 		case len(remote) > 0 && remote[0].pid == pid: // it has another place there, too
 			if here {
 				remote = remote[1:]
-				all = append(all, process(pid, localPID(pid)))
+				all = append(all, processItem(pid, localPID(pid)))
 			}
 		case here && q == nil:
-			all = append(all, process(pid, localPID(pid)))
+			all = append(all, processItem(pid, localPID(pid)))
 		}
 	}
 	for _, q := range remote {
-		all = append(all, process(q.pid, processID(q.node, q.pid).number()))
+		all = append(all, processItem(q.pid, processID(q.node, q.pid).number()))
 	}
 	return all, 0
 }
@@ -390,7 +397,7 @@ func (t *tree) listFar(ctx context.Context, r *fuse.Request, n id.Node) ([]item,
 	for _, q := range t.table.listOn(n) {
 		i := processID(n, q.pid)
 		i.far = true
-		all = append(all, item{firstPID + uint64(q.pid), pidName(q.pid), i.number(), unix.S_IFDIR})
+		all = append(all, processItem(q.pid, i.number()))
 	}
 	return all, 0
 }

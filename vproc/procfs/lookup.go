@@ -89,7 +89,7 @@ func (t *tree) child(n uint64, i ident, name string) (uint64, bool) {
 func (t *tree) childOf(i ident, name string) (uint64, bool) {
 	switch i.file() {
 	case fileDir:
-		if t.table.on(i.node, i.pid) == nil {
+		if q, _ := t.processOn(i); q == nil {
 			return 0, false
 		}
 		f := slices.IndexFunc(files[:], func(f procFile) bool { return f.name == name })
@@ -236,6 +236,9 @@ func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 	}
 	surrogate := false
 	switch lives := t.table.lives(pid); {
+	case n == 0 && !t.foreign(pid) && (lives != 0 || t.table.inTransit(pid, t.transits.get(pid))):
+		t.wait(r, func(context.Context) { t.lookupUnknown(r, pid) })
+		return
 	case n == 0:
 		node = pid.Home()
 	case lives != 0 && lives != node: // it is a surrogate, or has moved on: more is known where its process lives
@@ -266,18 +269,20 @@ func (t *tree) unsure(pid id.PID) bool { return t.foreign(pid) && t.table.suspen
 // another node than its home. If a node that may have it does not answer, the result is ETIMEDOUT, never ENOENT.
 // Thread IDs of other nodes are not found.
 func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
-	rep, e := t.ask(t.ctx, r, &question{node: pid.Home(), pid: pid, path: "status", stranger: true})
-	if e == errOutage {
-		t.postpone(r)
-		return
-	} else if e == 0 && string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) {
-		r.Error(unix.ENOENT)
-		return
-	}
-	giveUp, last := time.Now().Add(publishWait), false
-	for nodes := []id.Node{pid.Home()}; ; nodes = t.table.nodes() {
+	began := time.Now()
+	for nodes, first := []id.Node{pid.Home()}, true; ; nodes, first = t.table.nodes(), false {
+		rep, e := t.ask(t.ctx, r, &question{node: pid.Home(), pid: pid, path: "status", stranger: true})
+		if e == errOutage {
+			t.postpone(r)
+			return
+		} else if e == 0 && string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) && !rep.GetMigrated() {
+			r.Error(unix.ENOENT)
+			return
+		}
+		last := !first && (e != 0 || time.Since(began) > publishWait)
 		complete := t.fresh.enumerate(nodes...)
-		if n, _ := t.process(pid); n != 0 || complete && last {
+		n, inTransit := t.locate(pid)
+		if n != 0 || complete && last && !inTransit {
 			t.tellPID(r, pid, n)
 			return
 		}
@@ -285,11 +290,10 @@ func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
 			t.postpone(r)
 			return
 		}
-		if !complete || retry.Pause(t.ctx, freshFor) != nil {
+		if !complete || inTransit && time.Since(began) > maxPoll || retry.Pause(t.ctx, freshFor) != nil {
 			r.Error(unix.ETIMEDOUT)
 			return
 		}
-		last = e != 0 || time.Now().After(giveUp)
 	}
 }
 
@@ -310,10 +314,11 @@ func (t *tree) tellPID(r *fuse.Request, pid id.PID, n uint64) {
 // process is the node ID of a process, 0 if there is none, and on which other
 // node it lives.
 func (t *tree) process(pid id.PID) (n uint64, node id.Node) {
-	q := t.table.find(pid)
-	if _, exists := t.object(localPID(pid)); exists {
+	_, exists := t.object(localPID(pid))
+	q, own := t.table.find(pid), t.transits.get(pid)
+	if exists || own.GetState() == Transit_FROZEN {
 		var here bool
-		if q, here = t.place(pid); here {
+		if q, here = t.place(pid, own); here {
 			return localPID(pid), 0
 		}
 	}

@@ -81,12 +81,12 @@ func (t *tree) object(n uint64) (object, bool) {
 		} else if i.kind == kindRemote && i.file() == fileLocked {
 			return t.lockedInfo(n)
 		}
-		q := t.table.on(i.node, i.pid)
+		q, current := t.processOn(i)
 		if q == nil {
 			return object{}, false
 		}
 		o, ok := t.ofProcess(q, i)
-		if o.remote = true; i.isStat() && (i.kind == kindTask || t.clocks.mixed.Load()) {
+		if o.remote = true; !current || i.isStat() && (i.kind == kindTask || t.clocks.mixed.Load()) {
 			o.name, o.ttl = 0, 0
 		}
 		return o, ok

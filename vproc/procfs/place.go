@@ -3,11 +3,13 @@ package procfs
 import (
 	"bytes"
 	"context"
+	"os"
 
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 )
 
 // A process that another node created here has a PID of that node's window. Its name
@@ -18,8 +20,17 @@ import (
 // maxSettled is how many names are remembered as settled; the others are settled again.
 const maxSettled = 4096
 
-// place says how a PID that exists on this node is to be shown; see Table.place.
-func (t *tree) place(pid id.PID) (q *process, local bool) { return t.table.place(pid, t.standin) }
+// place is Table.place, except that a migration overrules the kernel. own is this node's record of that, or nil.
+func (t *tree) place(pid id.PID, own *Transit) (q *process, local bool) {
+	switch state := own.GetState(); {
+	case state == Transit_FROZEN, state == Transit_ARRIVING && t.runs(pid): // the record can lag behind its start
+		return nil, true
+	case state == Transit_ARRIVING, state == Transit_LEFT && t.foreign(pid):
+		return t.table.find(pid), false
+	}
+	q, local = t.table.place(pid, t.standin)
+	return q, local && (t.foreign(pid) || !t.table.inTransit(pid, own) || !t.standin(pid))
+}
 
 // surrogateName is Name of package surrogate, and surrogateProgram where package rexec has that.
 const (
@@ -28,18 +39,47 @@ const (
 )
 
 // standin reports whether a local process is a placeholder or runs the surrogate program.
-func (t *tree) standin(pid id.PID) bool {
-	status, err := t.status(uint32(pid), make([]byte, 1024))
-	named := func(name string) bool { return err == nil && bytes.HasPrefix(status, []byte("Name:\t"+name+"\n")) }
+func (t *tree) standin(pid id.PID) bool { return isStandIn(t.real, pid) }
+
+// headOf returns the beginning of a file of a process in the plain proc(5), or nil if there is no such process.
+func headOf(real *os.File, pid id.PID, name string) []byte {
+	head, err := sys.ReadProcess(int(real.Fd()), int(pid), name, make([]byte, 1024))
+	if err != nil {
+		return nil
+	}
+	return head
+}
+
+func isStandIn(real *os.File, pid id.PID) bool {
+	status := headOf(real, pid, "status")
+	named := func(name string) bool { return bytes.HasPrefix(status, []byte("Name:\t"+name+"\n")) }
 	if !named(surrogateName) {
 		return named(proc.StandIn) && bytes.Equal(proc.Field(status, "Uid"), []byte("0\t0\t0\t0"))
 	}
 	link := func(path string) string {
-		to, _ := readLink(int(t.real.Fd()), path) // else it has ended
+		to, _ := readLink(int(real.Fd()), path) // else it has ended
 		return string(to)
 	}
 	// Any user can take the name, and in a user namespace the path.
 	return link(pidName(pid)+"/exe") == surrogateProgram && link(pidName(pid)+"/ns/user") == link("self/ns/user")
+}
+
+// runs reports whether the task of an arriving process is the process, which rexecd no longer traces.
+func (t *tree) runs(pid id.PID) bool {
+	return !t.standin(pid) && string(proc.Field(headOf(t.real, pid, "status"), "TracerPid")) == "0" &&
+		hasMemory(headOf(t.real, pid, "statm"))
+}
+
+// hasMemory reports whether a statm is that of a process that has not exited.
+func hasMemory(statm []byte) bool { return len(statm) > 0 && statm[0] != '0' }
+
+// hasDeparted reports whether the commit has ended the task of a leaving process, or made it a surrogate.
+func hasDeparted(real *os.File, tr *Transit) bool {
+	if tr.GetProcess() == nil {
+		return false
+	}
+	pid := id.PID(tr.GetPid())
+	return hasMemory(tr.GetProcess().GetStatm()) && !hasMemory(headOf(real, pid, "statm")) || isStandIn(real, pid)
 }
 
 // tracer returns the thread that traces the local surrogate of a remote process, or 0. It ignores the surrogate

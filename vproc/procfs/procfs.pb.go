@@ -76,6 +76,58 @@ func (What) EnumDescriptor() ([]byte, []int) {
 	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{0}
 }
 
+type Transit_State int32
+
+const (
+	Transit_NONE     Transit_State = 0
+	Transit_FROZEN   Transit_State = 1
+	Transit_LEFT     Transit_State = 2
+	Transit_ARRIVING Transit_State = 3
+)
+
+// Enum value maps for Transit_State.
+var (
+	Transit_State_name = map[int32]string{
+		0: "NONE",
+		1: "FROZEN",
+		2: "LEFT",
+		3: "ARRIVING",
+	}
+	Transit_State_value = map[string]int32{
+		"NONE":     0,
+		"FROZEN":   1,
+		"LEFT":     2,
+		"ARRIVING": 3,
+	}
+)
+
+func (x Transit_State) Enum() *Transit_State {
+	p := new(Transit_State)
+	*p = x
+	return p
+}
+
+func (x Transit_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Transit_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_vproc_procfs_procfs_proto_enumTypes[1].Descriptor()
+}
+
+func (Transit_State) Type() protoreflect.EnumType {
+	return &file_vproc_procfs_procfs_proto_enumTypes[1]
+}
+
+func (x Transit_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Transit_State.Descriptor instead.
+func (Transit_State) EnumDescriptor() ([]byte, []int) {
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{2, 0}
+}
+
 type PollRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Instance      uint64                 `protobuf:"varint,1,opt,name=instance,proto3" json:"instance,omitempty"` // of the reply before; 0: none
@@ -145,8 +197,9 @@ type PollReply struct {
 	Boot          int64                  `protobuf:"varint,5,opt,name=boot,proto3" json:"boot,omitempty"`         // btime of proc_stat(5), seconds since 1970
 	Processes     []*Process             `protobuf:"bytes,6,rep,name=processes,proto3" json:"processes,omitempty"`
 	Gone          []int32                `protobuf:"varint,7,rep,packed,name=gone,proto3" json:"gone,omitempty"`
-	Files         []string               `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"` // with full: the names in the directory of a process
-	All           bool                   `protobuf:"varint,9,opt,name=all,proto3" json:"all,omitempty"`    // all processes were looked at, not only which there are
+	Files         []string               `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`        // with full: the names in the directory of a process
+	All           bool                   `protobuf:"varint,9,opt,name=all,proto3" json:"all,omitempty"`           // all processes were looked at, not only which there are
+	Transits      []*Transit             `protobuf:"bytes,10,rep,name=transits,proto3" json:"transits,omitempty"` // all arriving processes, and all that have left recently
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -244,6 +297,82 @@ func (x *PollReply) GetAll() bool {
 	return false
 }
 
+func (x *PollReply) GetTransits() []*Transit {
+	if x != nil {
+		return x.Transits
+	}
+	return nil
+}
+
+// Transit is the state of a migrating process on one node; see transit.go.
+type Transit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
+	State         Transit_State          `protobuf:"varint,2,opt,name=state,proto3,enum=ssi.vproc.procfs.Transit_State" json:"state,omitempty"`
+	Time          int64                  `protobuf:"varint,3,opt,name=time,proto3" json:"time,omitempty"`      // nanoseconds: in a PollReply since the state began, otherwise CLOCK_BOOTTIME at that time
+	Process       *Process               `protobuf:"bytes,4,opt,name=process,proto3" json:"process,omitempty"` // as it was frozen; not in a PollReply
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Transit) Reset() {
+	*x = Transit{}
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Transit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Transit) ProtoMessage() {}
+
+func (x *Transit) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Transit.ProtoReflect.Descriptor instead.
+func (*Transit) Descriptor() ([]byte, []int) {
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Transit) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Transit) GetState() Transit_State {
+	if x != nil {
+		return x.State
+	}
+	return Transit_NONE
+}
+
+func (x *Transit) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *Transit) GetProcess() *Process {
+	if x != nil {
+		return x.Process
+	}
+	return nil
+}
+
 // Process is files of proc_pid(5) as a stranger may read them.
 type Process struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -261,7 +390,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[2]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +402,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[2]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +415,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{2}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Process) GetPid() int32 {
@@ -356,7 +485,7 @@ type Caller struct {
 
 func (x *Caller) Reset() {
 	*x = Caller{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[3]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +497,7 @@ func (x *Caller) String() string {
 func (*Caller) ProtoMessage() {}
 
 func (x *Caller) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[3]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +510,7 @@ func (x *Caller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Caller.ProtoReflect.Descriptor instead.
 func (*Caller) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{3}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Caller) GetUid() uint32 {
@@ -413,13 +542,14 @@ type FetchRequest struct {
 	What          What                   `protobuf:"varint,4,opt,name=what,proto3,enum=ssi.vproc.procfs.What" json:"what,omitempty"`
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`         // of WRITE
 	Also          []int32                `protobuf:"varint,6,rep,packed,name=also,proto3" json:"also,omitempty"` // READ the same file of these processes, too
+	Follow        bool                   `protobuf:"varint,7,opt,name=follow,proto3" json:"follow,omitempty"`    // the caller understands departed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FetchRequest) Reset() {
 	*x = FetchRequest{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[4]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +561,7 @@ func (x *FetchRequest) String() string {
 func (*FetchRequest) ProtoMessage() {}
 
 func (x *FetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[4]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +574,7 @@ func (x *FetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchRequest.ProtoReflect.Descriptor instead.
 func (*FetchRequest) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{4}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FetchRequest) GetCaller() *Caller {
@@ -489,20 +619,29 @@ func (x *FetchRequest) GetAlso() []int32 {
 	return nil
 }
 
+func (x *FetchRequest) GetFollow() bool {
+	if x != nil {
+		return x.Follow
+	}
+	return false
+}
+
 type FetchReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Errno         uint32                 `protobuf:"varint,1,opt,name=errno,proto3" json:"errno,omitempty"` // what the kernel said; 0: well
 	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	Names         []string               `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
-	Written       uint32                 `protobuf:"varint,4,opt,name=written,proto3" json:"written,omitempty"` // of WRITE: how many bytes the kernel took
-	Also          []*FetchReply          `protobuf:"bytes,5,rep,name=also,proto3" json:"also,omitempty"`        // in their order; those at the end may be missing
+	Written       uint32                 `protobuf:"varint,4,opt,name=written,proto3" json:"written,omitempty"`   // of WRITE: how many bytes the kernel took
+	Also          []*FetchReply          `protobuf:"bytes,5,rep,name=also,proto3" json:"also,omitempty"`          // in their order; those at the end may be missing
+	Migrated      bool                   `protobuf:"varint,6,opt,name=migrated,proto3" json:"migrated,omitempty"` // the PID is of this node, and its process runs on another
+	Departed      bool                   `protobuf:"varint,7,opt,name=departed,proto3" json:"departed,omitempty"` // the process has just migrated away, so nothing else is set
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FetchReply) Reset() {
 	*x = FetchReply{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[5]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +653,7 @@ func (x *FetchReply) String() string {
 func (*FetchReply) ProtoMessage() {}
 
 func (x *FetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[5]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +666,7 @@ func (x *FetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchReply.ProtoReflect.Descriptor instead.
 func (*FetchReply) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{5}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FetchReply) GetErrno() uint32 {
@@ -565,6 +704,20 @@ func (x *FetchReply) GetAlso() []*FetchReply {
 	return nil
 }
 
+func (x *FetchReply) GetMigrated() bool {
+	if x != nil {
+		return x.Migrated
+	}
+	return false
+}
+
+func (x *FetchReply) GetDeparted() bool {
+	if x != nil {
+		return x.Departed
+	}
+	return false
+}
+
 // Ask goes from role mount to role node.
 type Ask struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -579,7 +732,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[6]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +744,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[6]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +757,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{6}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -656,7 +809,7 @@ type Tell struct {
 
 func (x *Tell) Reset() {
 	*x = Tell{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[7]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +821,7 @@ func (x *Tell) String() string {
 func (*Tell) ProtoMessage() {}
 
 func (x *Tell) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[7]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +834,7 @@ func (x *Tell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tell.ProtoReflect.Descriptor instead.
 func (*Tell) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{7}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Tell) GetId() uint64 {
@@ -735,7 +888,7 @@ type Cluster struct {
 
 func (x *Cluster) Reset() {
 	*x = Cluster{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[8]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -747,7 +900,7 @@ func (x *Cluster) String() string {
 func (*Cluster) ProtoMessage() {}
 
 func (x *Cluster) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[8]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -760,7 +913,7 @@ func (x *Cluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cluster.ProtoReflect.Descriptor instead.
 func (*Cluster) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{8}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Cluster) GetSelf() uint32 {
@@ -822,7 +975,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[9]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +987,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[9]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +1000,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{9}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Moved) GetPid() int32 {
@@ -874,7 +1027,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[10]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1039,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_procfs_procfs_proto_msgTypes[10]
+	mi := &file_vproc_procfs_procfs_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1052,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{10}
+	return file_vproc_procfs_procfs_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *File) GetName() string {
@@ -924,7 +1077,7 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\vPollRequest\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\x04R\binstance\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x14\n" +
-	"\x05quick\x18\x03 \x01(\bR\x05quick\"\xe8\x01\n" +
+	"\x05quick\x18\x03 \x01(\bR\x05quick\"\x9f\x02\n" +
 	"\tPollReply\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\x04R\binstance\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x12\n" +
@@ -934,7 +1087,20 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\tprocesses\x18\x06 \x03(\v2\x19.ssi.vproc.procfs.ProcessR\tprocesses\x12\x12\n" +
 	"\x04gone\x18\a \x03(\x05R\x04gone\x12\x14\n" +
 	"\x05files\x18\b \x03(\tR\x05files\x12\x10\n" +
-	"\x03all\x18\t \x01(\bR\x03all\"\xaf\x01\n" +
+	"\x03all\x18\t \x01(\bR\x03all\x125\n" +
+	"\btransits\x18\n" +
+	" \x03(\v2\x19.ssi.vproc.procfs.TransitR\btransits\"\xd2\x01\n" +
+	"\aTransit\x12\x10\n" +
+	"\x03pid\x18\x01 \x01(\x05R\x03pid\x125\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1f.ssi.vproc.procfs.Transit.StateR\x05state\x12\x12\n" +
+	"\x04time\x18\x03 \x01(\x03R\x04time\x123\n" +
+	"\aprocess\x18\x04 \x01(\v2\x19.ssi.vproc.procfs.ProcessR\aprocess\"5\n" +
+	"\x05State\x12\b\n" +
+	"\x04NONE\x10\x00\x12\n" +
+	"\n" +
+	"\x06FROZEN\x10\x01\x12\b\n" +
+	"\x04LEFT\x10\x02\x12\f\n" +
+	"\bARRIVING\x10\x03\"\xaf\x01\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
@@ -947,21 +1113,24 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\x06Caller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xba\x01\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xd2\x01\n" +
 	"\fFetchRequest\x120\n" +
 	"\x06caller\x18\x01 \x01(\v2\x18.ssi.vproc.procfs.CallerR\x06caller\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12*\n" +
 	"\x04what\x18\x04 \x01(\x0e2\x16.ssi.vproc.procfs.WhatR\x04what\x12\x12\n" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
-	"\x04also\x18\x06 \x03(\x05R\x04also\"\x98\x01\n" +
+	"\x04also\x18\x06 \x03(\x05R\x04also\x12\x16\n" +
+	"\x06follow\x18\a \x01(\bR\x06follow\"\xd0\x01\n" +
 	"\n" +
 	"FetchReply\x12\x14\n" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x14\n" +
 	"\x05names\x18\x03 \x03(\tR\x05names\x12\x18\n" +
 	"\awritten\x18\x04 \x01(\rR\awritten\x120\n" +
-	"\x04also\x18\x05 \x03(\v2\x1c.ssi.vproc.procfs.FetchReplyR\x04also\"\xb1\x01\n" +
+	"\x04also\x18\x05 \x03(\v2\x1c.ssi.vproc.procfs.FetchReplyR\x04also\x12\x1a\n" +
+	"\bmigrated\x18\x06 \x01(\bR\bmigrated\x12\x1a\n" +
+	"\bdeparted\x18\a \x01(\bR\bdeparted\"\xb1\x01\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x1d\n" +
@@ -1010,43 +1179,48 @@ func file_vproc_procfs_procfs_proto_rawDescGZIP() []byte {
 	return file_vproc_procfs_procfs_proto_rawDescData
 }
 
-var file_vproc_procfs_procfs_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_vproc_procfs_procfs_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_vproc_procfs_procfs_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_vproc_procfs_procfs_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_vproc_procfs_procfs_proto_goTypes = []any{
 	(What)(0),            // 0: ssi.vproc.procfs.What
-	(*PollRequest)(nil),  // 1: ssi.vproc.procfs.PollRequest
-	(*PollReply)(nil),    // 2: ssi.vproc.procfs.PollReply
-	(*Process)(nil),      // 3: ssi.vproc.procfs.Process
-	(*Caller)(nil),       // 4: ssi.vproc.procfs.Caller
-	(*FetchRequest)(nil), // 5: ssi.vproc.procfs.FetchRequest
-	(*FetchReply)(nil),   // 6: ssi.vproc.procfs.FetchReply
-	(*Ask)(nil),          // 7: ssi.vproc.procfs.Ask
-	(*Tell)(nil),         // 8: ssi.vproc.procfs.Tell
-	(*Cluster)(nil),      // 9: ssi.vproc.procfs.Cluster
-	(*Moved)(nil),        // 10: ssi.vproc.procfs.Moved
-	(*File)(nil),         // 11: ssi.vproc.procfs.File
+	(Transit_State)(0),   // 1: ssi.vproc.procfs.Transit.State
+	(*PollRequest)(nil),  // 2: ssi.vproc.procfs.PollRequest
+	(*PollReply)(nil),    // 3: ssi.vproc.procfs.PollReply
+	(*Transit)(nil),      // 4: ssi.vproc.procfs.Transit
+	(*Process)(nil),      // 5: ssi.vproc.procfs.Process
+	(*Caller)(nil),       // 6: ssi.vproc.procfs.Caller
+	(*FetchRequest)(nil), // 7: ssi.vproc.procfs.FetchRequest
+	(*FetchReply)(nil),   // 8: ssi.vproc.procfs.FetchReply
+	(*Ask)(nil),          // 9: ssi.vproc.procfs.Ask
+	(*Tell)(nil),         // 10: ssi.vproc.procfs.Tell
+	(*Cluster)(nil),      // 11: ssi.vproc.procfs.Cluster
+	(*Moved)(nil),        // 12: ssi.vproc.procfs.Moved
+	(*File)(nil),         // 13: ssi.vproc.procfs.File
 }
 var file_vproc_procfs_procfs_proto_depIdxs = []int32{
-	3,  // 0: ssi.vproc.procfs.PollReply.processes:type_name -> ssi.vproc.procfs.Process
-	4,  // 1: ssi.vproc.procfs.FetchRequest.caller:type_name -> ssi.vproc.procfs.Caller
-	0,  // 2: ssi.vproc.procfs.FetchRequest.what:type_name -> ssi.vproc.procfs.What
-	6,  // 3: ssi.vproc.procfs.FetchReply.also:type_name -> ssi.vproc.procfs.FetchReply
-	1,  // 4: ssi.vproc.procfs.Ask.poll:type_name -> ssi.vproc.procfs.PollRequest
-	5,  // 5: ssi.vproc.procfs.Ask.fetch:type_name -> ssi.vproc.procfs.FetchRequest
-	2,  // 6: ssi.vproc.procfs.Tell.poll:type_name -> ssi.vproc.procfs.PollReply
-	6,  // 7: ssi.vproc.procfs.Tell.fetch:type_name -> ssi.vproc.procfs.FetchReply
-	9,  // 8: ssi.vproc.procfs.Tell.cluster:type_name -> ssi.vproc.procfs.Cluster
-	11, // 9: ssi.vproc.procfs.Cluster.files:type_name -> ssi.vproc.procfs.File
-	10, // 10: ssi.vproc.procfs.Cluster.away:type_name -> ssi.vproc.procfs.Moved
-	1,  // 11: ssi.vproc.procfs.ProcFS.Poll:input_type -> ssi.vproc.procfs.PollRequest
-	5,  // 12: ssi.vproc.procfs.ProcFS.Fetch:input_type -> ssi.vproc.procfs.FetchRequest
-	2,  // 13: ssi.vproc.procfs.ProcFS.Poll:output_type -> ssi.vproc.procfs.PollReply
-	6,  // 14: ssi.vproc.procfs.ProcFS.Fetch:output_type -> ssi.vproc.procfs.FetchReply
-	13, // [13:15] is the sub-list for method output_type
-	11, // [11:13] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	5,  // 0: ssi.vproc.procfs.PollReply.processes:type_name -> ssi.vproc.procfs.Process
+	4,  // 1: ssi.vproc.procfs.PollReply.transits:type_name -> ssi.vproc.procfs.Transit
+	1,  // 2: ssi.vproc.procfs.Transit.state:type_name -> ssi.vproc.procfs.Transit.State
+	5,  // 3: ssi.vproc.procfs.Transit.process:type_name -> ssi.vproc.procfs.Process
+	6,  // 4: ssi.vproc.procfs.FetchRequest.caller:type_name -> ssi.vproc.procfs.Caller
+	0,  // 5: ssi.vproc.procfs.FetchRequest.what:type_name -> ssi.vproc.procfs.What
+	8,  // 6: ssi.vproc.procfs.FetchReply.also:type_name -> ssi.vproc.procfs.FetchReply
+	2,  // 7: ssi.vproc.procfs.Ask.poll:type_name -> ssi.vproc.procfs.PollRequest
+	7,  // 8: ssi.vproc.procfs.Ask.fetch:type_name -> ssi.vproc.procfs.FetchRequest
+	3,  // 9: ssi.vproc.procfs.Tell.poll:type_name -> ssi.vproc.procfs.PollReply
+	8,  // 10: ssi.vproc.procfs.Tell.fetch:type_name -> ssi.vproc.procfs.FetchReply
+	11, // 11: ssi.vproc.procfs.Tell.cluster:type_name -> ssi.vproc.procfs.Cluster
+	13, // 12: ssi.vproc.procfs.Cluster.files:type_name -> ssi.vproc.procfs.File
+	12, // 13: ssi.vproc.procfs.Cluster.away:type_name -> ssi.vproc.procfs.Moved
+	2,  // 14: ssi.vproc.procfs.ProcFS.Poll:input_type -> ssi.vproc.procfs.PollRequest
+	7,  // 15: ssi.vproc.procfs.ProcFS.Fetch:input_type -> ssi.vproc.procfs.FetchRequest
+	3,  // 16: ssi.vproc.procfs.ProcFS.Poll:output_type -> ssi.vproc.procfs.PollReply
+	8,  // 17: ssi.vproc.procfs.ProcFS.Fetch:output_type -> ssi.vproc.procfs.FetchReply
+	16, // [16:18] is the sub-list for method output_type
+	14, // [14:16] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_vproc_procfs_procfs_proto_init() }
@@ -1059,8 +1233,8 @@ func file_vproc_procfs_procfs_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_procfs_procfs_proto_rawDesc), len(file_vproc_procfs_procfs_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   11,
+			NumEnums:      2,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

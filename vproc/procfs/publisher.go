@@ -5,18 +5,17 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
-	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/vproc/usage"
 )
@@ -43,6 +42,9 @@ const (
 
 // Publisher tells other nodes of the processes of this one.
 type Publisher struct {
+	// Transits may be set before the first poll.
+	Transits *Transits
+
 	self     id.Node
 	dir      *os.File // the plain proc(5) of the node
 	placed   func(id.PID) bool
@@ -63,6 +65,8 @@ type Publisher struct {
 	quick bool   // this one does not
 	buf   []byte
 	more  map[int]usage.Account // what the kernel has not counted, at this scan
+
+	moving map[id.PID]*Transit // at the beginning or the end of the last scan
 }
 
 // pace is when a scan began and how long it took.
@@ -100,7 +104,7 @@ func NewPublisher(root string, self id.Node, placed, hidden func(id.PID) bool) (
 	}
 	p := &Publisher{
 		self: self, dir: d, placed: placed, hidden: hidden, instance: rand.Uint64() | 1, turn: make(chan struct{}, 1),
-		procs: map[id.PID]*published{}, buf: make([]byte, 16<<10),
+		procs: map[id.PID]*published{}, buf: make([]byte, readBuffer),
 	}
 	if p.boot, err = bootTime(d); err == nil {
 		p.files, err = namesIn(d, "1") // there is no self in the proc(5) of another PID namespace
@@ -160,6 +164,11 @@ func (p *Publisher) changes(req *PollRequest) *PollReply {
 	if req.GetInstance() != p.instance || since > p.at || since < p.lost {
 		since, rep.Full, rep.Files = 0, true, p.files
 	}
+	for _, tr := range p.moving {
+		if state := tr.GetState(); state != Transit_FROZEN {
+			rep.Transits = append(rep.Transits, &Transit{Pid: tr.GetPid(), State: state, Time: int64(tr.age())})
+		}
+	}
 	var changed []*published
 	for _, q := range p.procs {
 		if q.at > since {
@@ -202,8 +211,9 @@ func (p *Publisher) scan(quick bool) error {
 	if !quick {
 		p.round++
 	}
-	p.more = usage.AllUncounted()
+	p.more, p.moving = usage.AllUncounted(), p.Transits.list()
 	err := sys.As(sys.Credentials{UID: stranger, GID: stranger}, p.scanAs)
+	p.overrule()
 	p.any.took = time.Since(p.any.began)
 	if !quick {
 		p.whole = p.any
@@ -232,11 +242,24 @@ func (p *Publisher) scanAs() error {
 		return err
 	}
 	for _, name := range list {
-		if pid, ok := pidOf(name); ok && p.shown(pid) {
+		if pid, ok := pidOf(name); ok && p.shown(pid) && p.moving[pid].GetState() != Transit_FROZEN {
 			p.look(pid)
 		}
 	}
 	return nil
+}
+
+// overrule replaces what the scan has found of migrating processes.
+func (p *Publisher) overrule() {
+	maps.Copy(p.moving, p.Transits.list())
+	for pid, tr := range p.moving {
+		switch q := p.procs[pid]; {
+		case tr.GetState() == Transit_FROZEN:
+			p.publish(tr.GetProcess())
+		case q != nil && (tr.GetState() == Transit_ARRIVING || pid.Home() != p.self || !p.shown(pid)):
+			q.seen = 0
+		}
+	}
 }
 
 // shown reports whether a PID of this node is published.
@@ -258,43 +281,26 @@ func (p *Publisher) look(pid id.PID) {
 		q.seen = p.scans
 		return
 	}
-	stat, err := p.read(pid, "stat")
+	stat, err := readStat(p.dir, pid, p.more, p.buf)
 	if err != nil {
 		return
 	}
-	if more, has := p.more[int(pid)]; has {
-		stat = withUsage(stat, more)
+	if q != nil && bytes.Equal(q.Stat, stat) && (uint64(pid)+p.round)%sweep != 0 {
+		q.seen = p.scans
+	} else if now := readRest(p.dir, pid, stat, p.buf); now != nil {
+		p.publish(now)
 	}
+}
+
+// publish records that the current scan has found a process.
+func (p *Publisher) publish(now *Process) {
+	pid := id.PID(now.GetPid())
+	q := p.procs[pid]
 	if q == nil {
 		if len(p.procs) >= maxProcesses {
 			return
 		}
 		q = &published{born: p.any.began}
-	} else if bytes.Equal(q.Stat, stat) && (uint64(pid)+p.round)%sweep != 0 {
-		q.seen = p.scans
-		return
-	}
-	now := &Process{Pid: int32(pid), Stat: bytes.Clone(stat)}
-	var st unix.Stat_t
-	if err := unix.Fstatat(int(p.dir.Fd()), strconv.Itoa(int(pid)), &st, 0); err != nil {
-		return
-	}
-	now.Uid, now.Gid = st.Uid, st.Gid
-	for _, f := range []struct {
-		name string
-		to   *[]byte
-	}{{"status", &now.Status}, {"statm", &now.Statm}, {"cmdline", &now.Cmdline}} {
-		b, err := p.read(pid, f.name)
-		if err != nil {
-			return
-		}
-		if f.to == &now.Cmdline && len(b) > maxCmdline {
-			now.Long, b = true, b[:maxCmdline]
-		}
-		*f.to = bytes.Clone(b)
-	}
-	if keeper.IsRole(now.Uid, now.Cmdline) {
-		return
 	}
 	at := q.at
 	if at == 0 || !proto.Equal(q.Process, now) {
@@ -302,8 +308,4 @@ func (p *Publisher) look(pid id.PID) {
 		at = p.at
 	}
 	p.procs[pid] = &published{now, at, p.scans, q.born}
-}
-
-func (p *Publisher) read(pid id.PID, name string) ([]byte, error) {
-	return sys.ReadProcess(int(p.dir.Fd()), int(pid), name, p.buf)
 }

@@ -72,6 +72,21 @@ func NewNode(root string, self id.Node, placed, hidden func(id.PID) bool) (*Node
 	return &Node{p, f}, nil
 }
 
+// Fetch implements the service.
+func (n *Node) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, error) {
+	pid := id.PID(req.GetPid())
+	migrated := pid.Home() == n.Publisher.self && !n.shown(pid) // first, because the process may return meanwhile
+	rep, err := n.Fetcher.Fetch(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if req.GetFollow() && hasDeparted(n.Publisher.dir, n.Transits.get(pid)) {
+		return &FetchReply{Departed: true}, nil
+	}
+	rep.Migrated = migrated
+	return rep, nil
+}
+
 // Close closes both; no call may be running.
 func (n *Node) Close() error { return errors.Join(n.Publisher.Close(), n.Fetcher.Close()) }
 

@@ -228,6 +228,7 @@ func newServer(log *slog.Logger, conn *fuse.Conn, real *os.File, boot int64, bou
 	requests, cancel := context.WithCancel(s.ctx)
 	s.endWait = cancel
 	s.tree = newTree(requests, conn, s.table, s.link, real, bound)
+	s.tree.transits = transitDir
 	s.fresh = newRefresher(s.ctx, s.table, s.link, s.tree.tell)
 	s.tree.fresh, s.tree.link, s.fresh.rest = s.fresh, s.link, s.tree.answers.clear
 	return s

@@ -34,10 +34,13 @@ type peer struct {
 	at       uint64
 	boot     int64     // btime there
 	polled   time.Time // when the last poll of all processes that was answered began
+	asked    time.Time // when the last poll that was answered began
 	heard    time.Time // when the last complete answer arrived
 	poll     *poll     // in progress
 	next     *poll     // to be made after it
 	missed   time.Time // when the last poll failed; zero if it was answered
+
+	arriving map[id.PID]bool // in its last answer
 
 	left  context.Context // ends when the node is no longer UP
 	leave context.CancelFunc
@@ -56,19 +59,21 @@ type poll struct {
 type Table struct {
 	boot int64 // btime of this node
 
-	mu     sync.Mutex
-	self   id.Node             // 0: not known yet
-	peers  map[id.Node]*peer   // the nodes that are UP, without this one
-	guests map[id.PID]*process // those that live on another node than the home of their PID
-	hidden map[id.PID]bool
-	away   map[id.PID]id.Node // PIDs of this node: where their processes live
-	info   []string           // the names in /proc/cluster
-	fenced bool
-	lapsed time.Time // when this node was last known to be in an outage
+	mu         sync.Mutex
+	self       id.Node             // 0: not known yet
+	peers      map[id.Node]*peer   // the nodes that are UP, without this one
+	guests     map[id.PID]*process // those that live on another node than the home of their PID
+	hidden     map[id.PID]bool
+	away       map[id.PID]id.Node   // PIDs of this node: where their processes live
+	departures map[id.PID]departure // from other nodes, for leftFor
+	info       []string             // the names in /proc/cluster
+	fenced     bool
+	lapsed     time.Time // when this node was last known to be in an outage
 }
 
 func newTable(boot int64) *Table {
-	return &Table{boot: boot, peers: map[id.Node]*peer{}, guests: map[id.PID]*process{}}
+	return &Table{boot: boot, peers: map[id.Node]*peer{}, guests: map[id.PID]*process{},
+		departures: map[id.PID]departure{}}
 }
 
 // stale is what the kernel must be told: names that lead nowhere any more or
@@ -155,6 +160,14 @@ func (t *Table) apply(n id.Node, p *peer, rep *PollReply, began time.Time) (s st
 		}
 	}
 	now := time.Now()
+	t.noteTransits(p, rep.GetTransits(), now)
+	for _, m := range rep.GetGone() { // first: a process may have left and returned, or its PID be in use again
+		if pid := id.PID(m); p.filling != nil {
+			delete(p.filling, pid)
+		} else if o := p.procs[pid]; o != nil {
+			t.remove(p, o, &s)
+		}
+	}
 	for _, m := range rep.GetProcesses() {
 		q := t.process(n, m, rep.GetBoot(), now)
 		switch {
@@ -165,17 +178,10 @@ func (t *Table) apply(n id.Node, p *peer, rep *PollReply, began time.Time) (s st
 			t.put(p, q, &s)
 		}
 	}
-	for _, m := range rep.GetGone() {
-		if pid := id.PID(m); p.filling != nil {
-			delete(p.filling, pid)
-		} else if o := p.procs[pid]; o != nil {
-			t.remove(p, o, &s)
-		}
-	}
 	if rep.GetMore() {
 		return s
 	}
-	p.heard = now
+	p.asked, p.heard = began, now
 	if rep.GetAll() {
 		p.polled = began
 	}
@@ -211,10 +217,15 @@ func (t *Table) put(p *peer, q *process, s *stale) {
 }
 
 func (t *Table) remove(p *peer, o *process, s *stale) {
+	delete(p.procs, o.pid)
 	if t.guests[o.pid] == o {
 		delete(t.guests, o.pid)
+		for _, other := range t.peers { // both nodes publish it at the end of a migration
+			if q := other.procs[o.pid]; q != nil && q.node != o.pid.Home() {
+				t.guests[o.pid] = q
+			}
+		}
 	}
-	delete(p.procs, o.pid)
 	s.gone = append(s.gone, o)
 }
 

@@ -165,3 +165,27 @@ func TestTableLimit(t *testing.T) {
 		t.Errorf("%d processes of one node", n)
 	}
 }
+
+// A process that has left a node and returned between two polls is both gone and changed in the answer.
+func TestTableKeepsReturnedProcess(t *testing.T) {
+	tab := newTable(0)
+	tab.setCluster(newCluster(1, 2))
+	tab.apply(2, tab.peers[2], &PollReply{Full: true, Processes: []*Process{message(two, "a")}}, time.Now())
+	tab.apply(2, tab.peers[2], &PollReply{Gone: []int32{two}, Processes: []*Process{message(two, "a")}}, time.Now())
+	if tab.find(two) == nil {
+		t.Error("the process is gone")
+	}
+}
+
+// At the end of a migration, the target's answer can precede one in which the source still has the process.
+func TestTableKeepsProcessOnTarget(t *testing.T) {
+	tab := newTable(0)
+	tab.setCluster(newCluster(1, 2, 3))
+	for _, n := range []id.Node{3, 2} {
+		tab.apply(n, tab.peers[n], &PollReply{Full: true, Processes: []*Process{message(one, "a")}}, time.Now())
+	}
+	tab.apply(2, tab.peers[2], &PollReply{Gone: []int32{one}}, time.Now())
+	if q := tab.find(one); q == nil || q.node != 3 {
+		t.Errorf("the process is %+v, want it on node 3", q)
+	}
+}

@@ -40,6 +40,7 @@ type tree struct {
 	callers    callers
 	clocks     *clocks
 	lists      listings
+	transits   transitNotes
 	walkers    walkers
 	threads    threads
 	far        atomic.Bool   // somebody looked below /cluster

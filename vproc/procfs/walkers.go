@@ -106,7 +106,11 @@ func (t *tree) part(r *fuse.Request, items []item) ([]item, known) {
 
 // ahead is what a lookup of a local process would answer, or nil.
 func (t *tree) ahead(pid id.PID, k *known) *fuse.Entry {
-	if _, here := t.place(pid); !here || *k == knownNothing {
+	if *k == knownNothing {
+		return nil
+	}
+	own := t.transits.get(pid)
+	if _, here := t.place(pid, own); !here || own != nil {
 		return nil
 	}
 	n, o := localPID(pid), linkTo(".local/"+pidName(pid))

@@ -48,7 +48,7 @@ func (t *tree) write(r *fuse.Request, delayed time.Time) {
 			t.postponeThen(r, func() { t.write(r, since) })
 			return
 		}
-		if !here && t.table.on(i.node, i.pid) == nil {
+		if i.node != t.table.itself() && t.table.on(i.node, i.pid) == nil {
 			r.Error(unix.ESRCH)
 			return
 		}

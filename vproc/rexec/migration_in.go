@@ -44,7 +44,9 @@ func (in *incoming) Err() error { return in.failure }
 
 func (in *incoming) CallerConnected() bool { return in.resumed.Load() }
 
-func (in *incoming) SetArriving(is bool) { in.runner.nodeLink.setArriving(in.identity.PID, is) }
+func (in *incoming) SetArriving(is bool) {
+	in.runner.nodeLink.setArriving(cmp.Or(in.identity.PID, in.req.Spec.Place.PID), is) // it has no identity at home
+}
 
 func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
 	runner, pid := in.runner, in.identity.PID
