@@ -122,6 +122,24 @@ func TestWatcher(t *testing.T) {
 	}
 }
 
+// TestWatcherReleasesRoot: a descriptor that stayed open would keep a shutdown from unmounting the root.
+func TestWatcherReleasesRoot(t *testing.T) {
+	root := newRoot(t)
+	w := &Watcher{Root: func() (*os.File, error) { return os.Open(root.Name()) }, Log: slog.New(slog.DiscardHandler)}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var previous *os.File
+	w.Run(ctx, func(now *os.File, _ *List) {
+		if previous != nil {
+			if _, err := previous.Stat(); err == nil {
+				t.Error("the root has stayed open since the previous look")
+			}
+			cancel()
+		}
+		previous = now
+	})
+}
+
 // TestRegistered: by the program, the script, or the mark of the shell.
 func TestRegistered(t *testing.T) {
 	dir := t.TempDir()

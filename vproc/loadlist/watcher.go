@@ -9,12 +9,8 @@ import (
 	"time"
 )
 
-const (
-	// period is how often the file and its programs are looked at. inotify(7) does not tell what other nodes do.
-	period = time.Second
-	// rootLooks is after how many looks the root is opened anew: a machine without a disk gets another one.
-	rootLooks = 10
-)
+// period is how often the file and its programs are looked at. inotify(7) does not tell what other nodes do.
+const period = time.Second
 
 // Watcher has the list as it is now.
 type Watcher struct {
@@ -40,17 +36,17 @@ func (w *Watcher) Run(ctx context.Context, seen func(root *os.File, l *List)) {
 		tick := time.NewTicker(period)
 		defer tick.Stop()
 		for ctx.Err() == nil {
-			root, err := w.Root()
-			for range rootLooks {
-				if err == nil && ctx.Err() == nil {
+			// An open root would keep a shutdown from unmounting it, and a node with GFS2 would then be reset.
+			if root, err := w.Root(); err == nil {
+				if ctx.Err() == nil {
 					seen(root, w.look(root))
 				}
-				select {
-				case <-tick.C:
-				case <-ctx.Done():
-				}
+				_ = root.Close()
 			}
-			_ = root.Close()
+			select {
+			case <-tick.C:
+			case <-ctx.Done():
+			}
 		}
 	}()
 	<-ctx.Done()
