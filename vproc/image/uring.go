@@ -24,8 +24,10 @@ import (
 const kindUring, uringName = "io_uring", "anon_inode:[io_uring]"
 
 const (
-	// lowestUring is above the start of the kernel's bottom-up search for room, in every process; see mapUrings.
-	lowestUring = 1 << 46
+	// The kernel searches for room downward from below the stack, and then upward from a random address between
+	// firstLegacyBase and lastLegacyBase. It only does the latter for a process with the legacy layout, so the rings of
+	// that may be out of its reach in the next task; see mapUrings.
+	firstLegacyBase, lastLegacyBase = topOfMemory / 3, 1 << 46
 	// topOfMemory is the end of the addresses that mmap(2) chooses.
 	topOfMemory = 1<<47 - pageSize
 )
@@ -110,8 +112,8 @@ func (s *Snapshot) takeUringArea(a area) error {
 		return errors.New("the mapping is not a whole part of the ring")
 	case !a.has("ms") || a.has("sl") || a.Key != 0 || a.hasPolicy:
 		return errors.New("the mapping is private or sealed, or has a protection key or a NUMA policy")
-	case a.Start < lowestUring || limits[unix.RLIMIT_AS].Max != unix.RLIM_INFINITY:
-		return errors.New("its address cannot be restored under `ulimit -s unlimited` or `ulimit -v`")
+	case a.End > firstLegacyBase && a.Start < lastLegacyBase || limits[unix.RLIMIT_AS].Max != unix.RLIM_INFINITY:
+		return errors.New("its address cannot be restored under `setarch -L` or `ulimit -v`")
 	case s.mapperOf(a) != 0:
 		return fmt.Errorf("another process has mapped the ring; %w", socket.ErrBusy)
 	}

@@ -85,6 +85,9 @@ func (ps *programStore) install(pid int, path string, mode uint32) error {
 // becomeRoot makes a frozen surrogate execute the program from installIdle, and gives it any missing standard streams.
 // After an error the process must be killed.
 func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error {
+	if err := limitStack(p); err != nil {
+		return err
+	}
 	if err := p.Exec(idle, []string{name}, nil); err != nil {
 		return err
 	}
@@ -97,4 +100,18 @@ func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error 
 		return errors.New("its surrogate executed an unexpected program")
 	}
 	return p.Give(streams)
+}
+
+// limitStack gives the next execve(2) the usual address space layout, as it does for a set-user-ID program. Under
+// `ulimit -s unlimited` the kernel could not choose the old addresses of an io_uring. The restore sets the limit again.
+func limitStack(p *inject.Process) error {
+	const usual = 8 << 20 // _STK_LIM
+	limits, err := proc.LimitsOf(p.PID)
+	if err != nil || limits[unix.RLIMIT_STACK].Cur <= usual {
+		return err
+	}
+	var b inject.Batch
+	b.Call("limit its stack", unix.SYS_PRLIMIT64, 0, unix.RLIMIT_STACK,
+		b.Words(uint64(usual), limits[unix.RLIMIT_STACK].Max), 0)
+	return p.Main().Run(&b)
 }
