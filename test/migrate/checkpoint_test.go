@@ -69,6 +69,10 @@ else: fcntl.lockf(f, fcntl.LOCK_EX); print(input()); print(input()); os.read(0, 
 onnode 2 sh -c ': >/run/local; ssi restart img 2>&1'
 run ssi restart img; ask b; grep -c "POSIX.* $(pgrep -P $pid) " /proc/locks; end`,
 		"^a\nrestart: .*/run/local: the path refers to a different file here\nb\n1\nstatus 0\n$")
+	// Output that was truncated since would become zeros.
+	c.Expect(nil, checkpointPrelude+`run sh -c 'exec 5>out; echo first >&5; read x; echo ready; read x; echo second >&5'
+pid=$P; ask; save; : >out; ssi restart img 2>&1; echo first >out; echo | ssi restart img; cat out`,
+		"^ready\nrestart: .*/out has shrunk from 6 to 0 bytes.*\nfirst\nsecond\n$")
 	refusedRestarts(c)
 	refusedCheckpoints(c)
 	restartOnTerminal(c)
@@ -133,7 +137,7 @@ try() { "$@" 2>&1 </dev/null; echo $?; }
 		{"try setpriv --reuid=65534 --regid=65534 --clear-groups ssi restart img", "it has group 7"},
 		{"try $U --no-new-privs ssi restart img", "no_new_privs"},
 		{"try $U --bounding-set=-chown ssi restart img", "bounding set"},
-		{"try prlimit --nofile=99 $U ssi restart img", "hard resource limit 7"},
+		{"try prlimit --nofile=99 $U ssi restart img", "hard limit NOFILE"},
 		{"try prlimit --nice=0 nice $U ssi restart img", "nice value 0"},
 		{"try unshare -m $U ssi restart img", "private mount namespace"},
 		{"chmod 700 .; cp img ../copy; try $U ssi restart /srv/copy; chmod 777 .", "user 65534 cannot open /srv/.*/log"},

@@ -146,8 +146,27 @@ func reopenFile(r *Restorer, f *File) (int, error) {
 		return reopenStream(r, f)
 	}
 	fd, err := r.reopenToUse(f.Inode, int(f.Flags))
+	if err == nil {
+		err = r.checkTruncated(f, fd)
+	}
 	if err == nil && f.Offset != 0 {
 		_, err = unix.Seek(fd, f.Offset, io.SeekStart)
 	}
 	return fd, err
+}
+
+// checkTruncated fails if a restarted process would write beyond the end of a file that has shrunk since the
+// checkpoint. Its earlier output would read as zeros.
+func (r *Restorer) checkTruncated(f *File, fd int) error {
+	in := r.Inodes[f.Inode-1]
+	if r.move != nil || r.repeats || !in.regular() || in.Unlinked || f.Flags&unix.O_ACCMODE == unix.O_RDONLY ||
+		f.Flags&unix.O_APPEND != 0 {
+		return nil
+	}
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Size >= min(f.Offset, in.Size) {
+		return err
+	}
+	return fmt.Errorf("%s has shrunk from %d to %d bytes since the checkpoint; restore its content", in.Path, in.Size,
+		st.Size)
 }

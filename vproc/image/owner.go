@@ -92,14 +92,24 @@ func (u *Rights) checkCapabilities(p *Process) error {
 	return nil
 }
 
+// limitName returns the name of a resource of getrlimit(2), as prlimit(1) shows it.
+func limitName(resource int) string {
+	names := strings.Fields("CPU FSIZE DATA STACK CORE RSS NPROC NOFILE MEMLOCK AS LOCKS SIGPENDING MSGQUEUE NICE " +
+		"RTPRIO RTTIME")
+	if resource >= len(names) {
+		return strconv.Itoa(resource)
+	}
+	return names[resource]
+}
+
 func (u *Rights) checkLimits(p *Process) error {
 	if len(p.Limits) != 2*len(u.Limits) || len(u.Limits) <= unix.RLIMIT_RTPRIO {
 		return errors.New("its resource limits cannot be compared with the caller's")
 	}
 	for resource, l := range u.Limits {
 		if hard := p.Limits[2*resource+1]; hard > l.Max {
-			return fmt.Errorf("its hard resource limit %d exceeds the caller's, which is %d; see getrlimit(2)",
-				resource, l.Max)
+			return fmt.Errorf("its hard limit %s exceeds the caller's, which is %d; see prlimit(1)",
+				limitName(resource), l.Max)
 		}
 	}
 	// Any user can get the score 0 from onnode.

@@ -45,7 +45,7 @@ func TestRestrict(t *testing.T) {
 		{"different credentials", func(p *Process) { p.Threads[1].Credentials = &Credentials{} }},
 		{"bounding set", func(p *Process) { p.Credentials.Bounding = 4 }},
 		{"no_new_privs", func(p *Process) { clear(p.Threads[1].Settings) }},
-		{"resource limit 2", func(p *Process) { p.Limits[5]++ }},
+		{"hard limit DATA", func(p *Process) { p.Limits[5]++ }},
 		{"cannot be compared", func(p *Process) { p.Limits = nil }},
 		{"OOM score", func(p *Process) { p.Tunables = map[string][]byte{"oom_score_adj": []byte("-1\n")} }},
 		{"nice value 1", schedule(unix.SchedAttr{Nice: 1})},
