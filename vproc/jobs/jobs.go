@@ -24,6 +24,7 @@ type Process struct {
 	UID  uint32
 
 	Started time.Time // on this node, or slightly earlier
+	Dir     string    // its working directory
 
 	Origin     id.Node // see api.Job
 	Away       id.Node // where it runs, if this is its surrogate
@@ -48,7 +49,7 @@ type Process struct {
 }
 
 // Divide returns the jobs in order of PID. It omits the servers of logins, the caller, its ancestors and the readers
-// of its output.
+// of its output; but see omitCaller.
 func Divide(all []Process, params api.SurveyParams) []api.Job {
 	byPID := map[int32]*Process{}
 	for i := range all {
@@ -131,9 +132,17 @@ type terminal struct {
 // session is a session ID as a key of unionFind.
 type session int32
 
+// omitCaller does nothing if the caller runs in a terminal multiplexer, which is a job like any other.
 func omitCaller(byPID map[int32]*Process, caller int32) {
 	first := byPID[caller]
-	for p := first; p != nil; p = byPID[p.Parent] {
+	var lineage []*Process
+	for p := first; p != nil && len(lineage) < len(byPID); p = byPID[p.Parent] { // reused PIDs could form a loop
+		lineage = append(lineage, p)
+	}
+	if slices.ContainsFunc(lineage, (*Process).isMultiplexer) {
+		return
+	}
+	for _, p := range lineage {
 		delete(byPID, p.PID)
 	}
 	for writers := []*Process{first}; first != nil && len(writers) > 0; writers = writers[1:] {
@@ -151,6 +160,11 @@ func omitCaller(byPID map[int32]*Process, caller int32) {
 func (p *Process) usesLogin(owned map[terminal]bool) bool {
 	return p.Terminal != 0 && !owned[terminal{p.Devpts, p.Terminal}] && !p.Guest &&
 		(p.Session == p.PID || p.Group == p.Foreground || slices.Contains(p.Terminals, p.Terminal))
+}
+
+// isMultiplexer reports whether a process provides terminals that outlive a login, unlike sudo or a terminal emulator.
+func (p *Process) isMultiplexer() bool {
+	return len(p.Masters) > 0 && slices.Contains([]string{"tmux: server", "screen"}, p.Name)
 }
 
 // isShell reports whether the end of a process loses no work. That includes `ssi reboot --rolling`.

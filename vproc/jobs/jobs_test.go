@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"fmt"
+	"os"
 	"testing"
 	"time"
 
@@ -59,6 +60,9 @@ func TestDivide(t *testing.T) {
 			process(99, 10, 10, "ssi", func(p *Process) { p.Outputs = []string{"out"} }),
 			process(12, 10, 10, "tee", func(p *Process) { p.Input = "out" }), process(13, 10, 10, "job", nil)},
 			[]string{"free [13] map[]"}},
+		{"the caller in tmux", []Process{process(10, 1, 10, "tmux: server", func(p *Process) { p.Masters = []int32{tty} }),
+			process(11, 10, 11, "bash", onTerminal), process(99, 11, 11, "ssi", onTerminal)},
+			[]string{"free [10 11 99] map[]"}},
 	} {
 		var got []string
 		for _, job := range Divide(c.all, api.SurveyParams{Caller: 99}) {
@@ -71,8 +75,25 @@ func TestDivide(t *testing.T) {
 func TestMarkTempFiles(t *testing.T) {
 	start := time.Unix(1000, 0)
 	all := []Process{{PID: 10, UID: 1, Started: start}, {PID: 11, UID: 2, Started: start},
-		{PID: 20, UID: 2, Started: start.Add(time.Minute)}, {PID: 30, UID: 3, Started: start}}
-	jobs := []api.Job{{PIDs: []id.PID{10, 11}}, {PIDs: []id.PID{20}}, {PIDs: []id.PID{30}}}
+		{PID: 20, UID: 2, Started: start.Add(time.Minute)}, {PID: 30, UID: 3, Started: start, Dir: "/tmp"},
+		{PID: 40, UID: 2, Started: start.Add(time.Minute), Dir: "/tmp"}}
+	jobs := []api.Job{{PIDs: []id.PID{10, 11}}, {PIDs: []id.PID{20}}, {PIDs: []id.PID{30}}, {PIDs: []id.PID{40}}}
 	MarkTempFiles(jobs, all, []TempFile{{"/tmp/new", 2, start.Add(time.Second)}, {"/tmp/old", 2, start.Add(-time.Second)}})
-	testkit.Equal(t, "the files", []string{jobs[0].TempFile, jobs[1].TempFile, jobs[2].TempFile}, []string{"/tmp/new", "", ""})
+	testkit.Equal(t, "the files", []string{jobs[0].TempFile, jobs[1].TempFile, jobs[2].TempFile, jobs[3].TempFile},
+		[]string{"/tmp/new", "", "", "/tmp/old"})
+}
+
+// TestReadTempFiles: a write deep in a tree changes none of the directories above it.
+func TestReadTempFiles(t *testing.T) {
+	top, read := t.TempDir(), time.Now().Add(time.Hour).Truncate(time.Second)
+	for _, dir := range []string{"/a/b", "/systemd-private-x/c"} {
+		testkit.Must(t, os.MkdirAll(top+dir, 0o700))
+		testkit.Must(t, os.WriteFile(top+dir+"/file", nil, 0o600))
+	}
+	testkit.Must(t, os.Chtimes(top+"/a/b/file", read, time.Time{}))
+	files, err := ReadTempFiles(top, top+"/missing")
+	testkit.Must(t, err)
+	if len(files) != 3 || files[2].Path != top+"/a/b/file" || !files[2].Used.Equal(read) {
+		t.Errorf("the files are %v, want two directories and a file that was read at %v", files, read)
+	}
 }

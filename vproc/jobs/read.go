@@ -31,6 +31,7 @@ func Read(pid int32, addresses []netip.Addr) (p Process, ok bool) {
 	p.PID, p.Name = pid, string(proc.Field(append([]byte{'\n'}, status...), "Name"))
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &p.UID) // the kernel has written it
 	p.Started = startTime(pid)
+	p.Dir, _ = os.Readlink(fmt.Sprintf("/proc/%d/cwd", p.task)) // empty if it has exited
 	var pts unix.Stat_t
 	_ = unix.Stat(fmt.Sprintf("/proc/%d/root/dev/pts", p.task), &pts) // then it has no pseudoterminals
 	p.Devpts = pts.Dev
