@@ -160,8 +160,9 @@ accepts no new work. MESSAGE is recorded as the cause in the cluster history. -c
 cancels a scheduled shutdown. Requires root.
 
 --drain first moves the node's jobs to other nodes, like ssi drain. If something
-would be lost, it names that and the node stays on, unless --force is given. The node
-takes work again after its next boot.
+would be lost, it names that and the node stays on, unless --force is given. A
+scheduled shutdown drains again when its time has come, and is cancelled if that fails.
+The node takes work again after its next boot.
 
 As in shutdown(8), -h means halt; use --help for this text.`,
 		Example: `  clusternode_shutdown -r -N 2 now
@@ -191,6 +192,7 @@ As in shutdown(8), -h means halt; use --help for this text.`,
 				if err := drainBeforeShutdown(cmd.Context(), env, params.Node, force); err != nil {
 					return fmt.Errorf("the node was not shut down because draining failed: %w", err)
 				}
+				params.Drain, params.Force = params.Delay > 0, force // its users can start jobs until then
 			}
 			res, err := Call[api.ShutdownReply](cmd.Context(), env, api.MethodClusterShutdown, params)
 			if err != nil {

@@ -200,7 +200,8 @@ func (n *role) assemble() (a *assembly, err error) {
 		Machines: a.listMachines(machines), Reports: a.reports,
 	}
 	methods.Register(local)
-	orders := control.Orders{Cluster: c, Log: n.log, End: n.end, PrepareKexec: kernels.prepareKexec}
+	orders := control.Orders{Cluster: c, Log: n.log, End: n.end, PrepareKexec: kernels.prepareKexec,
+		Drain: a.drainSelf}
 	a.add(Part{Name: "orders", Run: func(ctx context.Context) error {
 		orders.Run(ctx)
 		return nil

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"time"
 
 	"ssi/cluster/ics"
@@ -123,6 +124,18 @@ func (r rollingReboot) roll(ctx context.Context) error {
 			return err
 		}}
 	return roller.Run(ctx, &round)
+}
+
+// drainSelf implements control.Orders.Drain.
+func (a *assembly) drainSelf(ctx context.Context, force bool) error {
+	d := drain.Drainer{Call: callLocal, Force: force,
+		Moved: func(m drain.Move) { a.log.Info(m.Describe(false), "op", "shutdown") }}
+	result, err := d.Drain(ctx, a.cluster.Self())
+	if err != nil || result.Empty() {
+		return err
+	}
+	result.Logins = nil
+	return errors.New(result.Describe(a.cluster.Self())[0])
 }
 
 func callLocal(ctx context.Context, method string, params, reply any) error {

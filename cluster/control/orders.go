@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -20,6 +21,8 @@ type order struct {
 	At      time.Time      `json:"at,omitzero"` // by the clock of the node it is meant for; zero: at once
 	Message string         `json:"message,omitempty"`
 	Kexec   bool           `json:"kexec,omitempty"`
+	Drain   bool           `json:"drain,omitempty"`
+	Force   bool           `json:"force,omitempty"`
 	Life    id.Incarnation `json:"life"` // of the node it is meant for
 }
 
@@ -40,7 +43,8 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 			api.MaxShutdownDelay)
 	}
 	at := time.Now().Add(p.Delay)
-	o := order{Action: p.Action, Message: p.Message, Kexec: p.Kexec, Life: node.Incarnation}
+	o := order{Action: p.Action, Message: p.Message, Kexec: p.Kexec, Drain: p.Drain, Force: p.Force,
+		Life: node.Incarnation}
 	if p.Delay > 0 {
 		o.At = at.Add(c.Cluster.ClockOffsets(ctx)[p.Node])
 	}
@@ -51,7 +55,7 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 			_, err = c.Cluster.SetState(ctx, p.Node, member.Shutdown, cause(o))
 		}
 	case api.ActionCancel:
-		err = c.cancel(ctx, p.Node, node)
+		err = cancelOrder(ctx, c.Cluster, p.Node, "the shutdown was cancelled")
 	default:
 		err = errno.New(errno.Invalid, "shutdown", p.Node, "unknown action %q; use %s, %s, %s or %s",
 			p.Action, api.ActionHalt, api.ActionPowerOff, api.ActionReboot, api.ActionCancel)
@@ -59,20 +63,21 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 	return api.ShutdownReply{Node: p.Node, At: at}, err
 }
 
-// cancel withdraws the order that waits for this life of the node.
-func (c *Control) cancel(ctx context.Context, n id.Node, node member.Node) error {
-	view, err := c.Cluster.Registry().View(ctx)
+// cancelOrder withdraws the order that waits for this life of the node.
+func cancelOrder(ctx context.Context, c *cluster.Cluster, n id.Node, why string) error {
+	node := c.Members().Load().Get(n)
+	view, err := c.Registry().View(ctx)
 	if err != nil {
 		return err
 	}
 	if ord, err := orderFor(view, n); err != nil || ord.Life != node.Incarnation {
 		return errno.New(errno.NotFound, "shutdown", n, "no shutdown is scheduled")
 	}
-	_, drained := c.Cluster.Drained(n)
-	if err := c.Cluster.Order(ctx, n, nil); err != nil || node.State != member.Shutdown || drained {
+	_, drained := c.Drained(n)
+	if err := c.Order(ctx, n, nil); err != nil || node.State != member.Shutdown || drained {
 		return err
 	}
-	_, err = c.Cluster.SetState(ctx, n, member.Up, "the shutdown was cancelled")
+	_, err = c.SetState(ctx, n, member.Up, why)
 	return err
 }
 
@@ -102,11 +107,16 @@ type Orders struct {
 	End func(action, cause string, kexec bool)
 	// PrepareKexec loads a kernel, and reports whether the machine can reboot by kexec.
 	PrepareKexec func(context.Context) bool
+	// Drain migrates the jobs of this node, and fails if work would be lost.
+	Drain func(ctx context.Context, force bool) error
 }
 
 // maxWait is how long Run waits without looking at the clock, which somebody may
 // set.
 const maxWait = time.Minute
+
+// cancelRetry is the pause before Run looks at an order again that it has tried to cancel.
+const cancelRetry = time.Second
 
 // Run waits for an order for this life of the node and for its time, carries it
 // out and returns; or returns when ctx ends. A node that an operator set to
@@ -121,7 +131,9 @@ func (o *Orders) Run(ctx context.Context) {
 		_, keysChanged := o.Cluster.Revision().Get()
 		wait := maxWait
 		if ord, ok := o.pending(); ok {
-			if wait = min(wait, time.Until(ord.At)); wait <= 0 {
+			if wait = min(wait, time.Until(ord.At)); wait <= 0 && !o.drain(ctx, ord) {
+				wait = cancelRetry
+			} else if wait <= 0 {
 				// If the daemon ends meanwhile, its successor finds the order.
 				if kexec := ord.Kexec && o.PrepareKexec(ctx); ctx.Err() == nil {
 					o.End(ord.Action, cause(ord), kexec)
@@ -141,6 +153,26 @@ func (o *Orders) Run(ctx context.Context) {
 		case <-timer.C:
 		}
 	}
+}
+
+// drain reports whether an order is still to be carried out after the drain that it may ask for. It cancels the order
+// if that fails.
+func (o *Orders) drain(ctx context.Context, ord order) bool {
+	if !ord.Drain {
+		return true
+	}
+	err := o.Drain(ctx, ord.Force)
+	if now, ok := o.pending(); !ok || !now.At.Equal(ord.At) { // an operator has changed it meanwhile
+		return false
+	} else if err == nil || ord.Force {
+		return true
+	}
+	why := fmt.Sprintf("the shutdown was cancelled: %.200s", err)
+	o.Log.Error("the node stays on, because it cannot be drained", "op", "shutdown", "err", err)
+	if err := cancelOrder(ctx, o.Cluster, o.Cluster.Self(), why); err != nil {
+		o.Log.Warn("cannot cancel the shutdown", "op", "shutdown", "err", err)
+	}
+	return false
 }
 
 // pending is the order that waits for this life of the node. One for an earlier

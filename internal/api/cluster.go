@@ -246,6 +246,10 @@ const (
 type ShutdownParams struct {
 	// Kexec makes a reboot skip the firmware, if the node has loaded a kernel or can load its next one.
 	Kexec bool `json:"kexec,omitempty"`
+	// Drain makes the node drain itself when the time has come. If work would be lost, it cancels the shutdown unless
+	// Force is set.
+	Drain bool `json:"drain,omitempty"`
+	Force bool `json:"force,omitempty"`
 
 	Node    id.Node       `json:"node,omitempty"` // 0: the node that is asked
 	Action  string        `json:"action"`

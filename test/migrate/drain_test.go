@@ -6,6 +6,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -72,4 +73,19 @@ c.send(b"x")
 with open("ready", "w") as f: print(os.wait()[1], file=f)' </dev/null >/dev/null 2>&1
 pid=$(cat ready); for node in 2 3 2 3 1 2 3 2; do migrate -j $node $pid >/dev/null; done; migrate -j 1 $pid >/dev/null
 touch go; cat ready`, "^0\n$")
+}
+
+// TestScheduledShutdownDrainsAgain: users can start jobs on a node until its shutdown.
+func TestScheduledShutdownDrainsAgain(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	for n, job := range map[id.Node]string{2: "sleep 98762", 3: "sleep 98763 3>/run/local"} {
+		c.WaitOutput(n, "findmnt -no FSTYPE /", api.KindCFS)
+		c.Script(1, "clusternode_shutdown -r -N "+n.String()+" --drain +1")
+		c.Script(n, "cd /; setsid -f "+job+" </dev/null >/dev/null 2>&1")
+	}
+	waitRebooted(c, 2)
+	c.WaitOutput(1, "cluster history", `the shutdown was cancelled: Job `)
+	c.WaitMatch(1, "clusternode_getstate 3; pgrep -xfc 'sleep 9876[23]'", "^UP\n2\n$")
 }
