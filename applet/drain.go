@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -32,6 +33,7 @@ type drainRun struct {
 	env           *Env
 	out           io.Writer // for progress
 	dryRun, force bool
+	watched       bool // see drain.Drainer
 	report        drainReport
 }
 
@@ -56,9 +58,7 @@ drain names everything that would still be lost with the node, and then fails. W
 		Args: Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return r.run(cmd, args[0], func(ctx context.Context, n id.Node) error {
-				return r.drain(ctx, n, func() error {
-					return setState(ctx, env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
-				})
+				return r.shutAndDrain(ctx, n, cause)
 			})
 		},
 		ValidArgsFunction: completeNodes(env, false),
@@ -103,7 +103,7 @@ func (r *drainRun) run(cmd *cobra.Command, arg string, do func(context.Context, 
 }
 
 func (r *drainRun) drainer() *drain.Drainer {
-	return &drain.Drainer{Caller: id.PID(os.Getpid()), DryRun: r.dryRun, Force: r.force,
+	return &drain.Drainer{Caller: id.PID(os.Getpid()), DryRun: r.dryRun, Force: r.force, Watched: r.watched,
 		Moved: func(m drain.Move) {
 			r.report.Moves = append(r.report.Moves, m)
 			fmt.Fprintln(r.out, m.Describe(r.dryRun))
@@ -119,6 +119,25 @@ func (r *drainRun) drainer() *drain.Drainer {
 			}
 			return c.Call(ctx, method, params, reply)
 		}}
+}
+
+// shutAndDrain is the command drain. After a failure or an interrupt, it says if the node still refuses work.
+func (r *drainRun) shutAndDrain(ctx context.Context, n id.Node, cause string) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt)
+	defer stop()
+	shut := false
+	err := r.drain(ctx, n, func() error {
+		err := setState(ctx, r.env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
+		shut = err == nil
+		return err
+	})
+	if err != nil && ctx.Err() != nil {
+		err = errors.New("the drain was interrupted")
+	}
+	if err != nil && shut {
+		fmt.Fprintf(r.out, "Node %d takes no work until `ssi undrain %[1]d`.\n", n)
+	}
+	return err
 }
 
 // drain migrates the jobs of a node, and fails if something would be lost. For shut, see drain.Drainer.Start.

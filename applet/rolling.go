@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -102,16 +103,17 @@ func (r *rolling) plan(ctx context.Context, force bool) (nodes []id.Node, err er
 	rank := map[id.Node]int{s.Self: 1}
 	rank[server] = -1
 	slices.SortStableFunc(nodes, func(a, b id.Node) int { return cmp.Compare(rank[a], rank[b]) })
-	fmt.Fprintf(r.env.Stdout, "Nodes %v reboot in this order. While a node does:\n"+
+	fmt.Fprintf(r.env.Stdout, "Order of the nodes: %s. While a node reboots:\n"+
 		"  its services restart on other nodes, and its logins end;\n"+
-		"  connections to its own addresses stall.\n", nodes)
+		"  connections to its own addresses stall.\n", strings.Trim(fmt.Sprint(nodes), "[]"))
 	if slices.Contains(nodes, server) {
 		fmt.Fprintf(r.env.Stdout,
 			"Node %d serves the root. Unless another node can take it over, file access waits.\n", server)
 	}
 	if slices.Contains(nodes, s.Self) {
 		fmt.Fprintf(r.env.Stdout,
-			"This command ends with node %d. The round goes on; --resume shows it again.\n", s.Self)
+			"Outside tmux or screen, this command ends with node %d. The round goes on; --resume shows it again.\n",
+			s.Self)
 	}
 	return nodes, nil
 }
@@ -130,7 +132,7 @@ func (r *rolling) rootServer(ctx context.Context) id.Node {
 // rehearse makes a dry run of each drain.
 func (r *rolling) rehearse(ctx context.Context, nodes []id.Node) (failed error) {
 	for _, n := range nodes {
-		run := &drainRun{env: r.env, out: r.env.Stdout, dryRun: true}
+		run := &drainRun{env: r.env, out: r.env.Stdout, dryRun: true, watched: true}
 		failed = cmp.Or(failed, run.drain(ctx, n, nil))
 	}
 	return failed

@@ -33,8 +33,6 @@ const (
 	maxTargets = 4
 	// maxPasses limits a drain during which local users keep starting jobs.
 	maxPasses = 12
-	// refillPause precedes another attempt to bring jobs back. Their home may not have known that it is UP.
-	refillPause = 300 * time.Millisecond
 	// settleTime is how long exited processes may stay in a survey.
 	settleTime = 2 * time.Second
 	// relayTime is the same for relays. That of a Unix listener on CFS serves late clients for 2 s.
@@ -51,6 +49,8 @@ type Drainer struct {
 	Caller id.PID    // see api.SurveyParams
 	Prefer []id.Node // these get jobs before the other nodes
 	DryRun bool
+	// Watched is set if the caller only watches the drain, so that it can migrate with its tmux or screen.
+	Watched bool
 	// Force migrates the jobs that cannot be adopted as ordinary processes. They survive the node, but lose whatever
 	// they still use there.
 	Force bool
@@ -163,8 +163,15 @@ func (p *pass) survey(ctx context.Context, node id.Node) (s api.Survey, err erro
 		Drained: p.draining && node == p.node}
 	if err = p.Call(ctx, api.MethodSurvey, params, &s); err == nil {
 		p.sharedTmp[node] = s.SharedTmp
+		return s, nil
 	}
-	return s, err
+	var status api.ClusterStatus
+	if params.Drained && p.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status) == nil {
+		if info, _ := status.Find(node); info.State == api.Up {
+			return s, fmt.Errorf("node %d was set to UP during the drain (%s)", node, info.Cause)
+		}
+	}
+	return s, errno.New(errno.KindOf(err), "list the jobs", node, "%w", withoutOrigin(err))
 }
 
 // checkTempFiles returns an error if a job of the pass's node might not find its temporary files on a target.
@@ -208,7 +215,7 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 }
 
 func (p *pass) result(s api.Survey) *Result {
-	r := &Result{Jobs: slices.Clone(p.stranded), Objects: p.remainingObjects(s)}
+	r := &Result{Jobs: slices.Clone(p.stranded)}
 	for _, job := range s.Jobs {
 		if job.Kind == api.JobIdleLogin {
 			r.Logins = append(r.Logins, job)
@@ -217,6 +224,7 @@ func (p *pass) result(s api.Survey) *Result {
 		err := cmp.Or(p.failures[job.PID], errors.New("it started or changed during the drain"))
 		r.Jobs = append(r.Jobs, Remnant{Job: job, Reason: err.Error()})
 	}
+	r.Objects = p.remainingObjects(s, len(r.Jobs) > 0 && !p.Force)
 	return r
 }
 
@@ -231,6 +239,11 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 		return false
 	case job.Kind == api.JobLogin:
 		p.failures[job.PID] = errors.New("it uses the terminal of a login; end it, or start it with nohup")
+		return false
+	case slices.Contains(job.PIDs, p.Caller) && !p.Watched:
+		p.failures[job.PID] = errors.New("this command runs in it; type the command on another node")
+		return false
+	case slices.Contains(job.PIDs, p.Caller) && p.DryRun: // it cannot be tried while the caller waits for the result
 		return false
 	case job.Kind == api.JobMixed && len(job.Callers) == 0:
 		p.failures[job.PID] = errors.New("it has a parent on another node, and processes that began here")
@@ -386,57 +399,4 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 		return errno.New(e.Kind, "", 0, "%s", cmp.Or(reason, e.Text))
 	}
 	return err
-}
-
-// Refill brings back the adopted jobs whose home is a node, which must be UP unless this is a dry run. It returns
-// those that keep running elsewhere.
-func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant, err error) {
-	var status api.ClusterStatus
-	if err := d.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
-		return nil, err
-	}
-	var recalled error
-	if info, _ := status.Find(node); info.Works() {
-		recalled = d.newPass(node).recallObjects(ctx, node, true)
-	}
-	for _, host := range status.Nodes {
-		if host.Node == node || !host.Works() || host.Role == api.RoleWitness {
-			continue
-		}
-		p := d.newPass(host.Node)
-		for range maxAttempts {
-			survey, err := p.survey(ctx, host.Node)
-			if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
-				return elsewhere, err
-			}
-			failed := p.returnJobs(ctx, survey.Jobs, node)
-			if len(p.stranded) > 0 {
-				return elsewhere, fmt.Errorf("%s has returned, but %s", Name(p.stranded[0].Job), p.stranded[0].Reason)
-			}
-			elsewhere = slices.DeleteFunc(elsewhere, func(r Remnant) bool { return p.failures[r.Job.PID] != nil })
-			if elsewhere = append(elsewhere, p.result(api.Survey{Jobs: failed}).Jobs...); len(failed) == 0 ||
-				retry.Pause(ctx, refillPause) != nil {
-				break
-			}
-		}
-	}
-	if recalled != nil && len(elsewhere) == 0 { // otherwise the jobs have the reason
-		if err := d.newPass(node).recallObjects(ctx, node, true); err != nil {
-			return nil, err
-		}
-	}
-	return elsewhere, context.Cause(ctx)
-}
-
-// returnJobs migrates the adopted jobs of a home node there, and returns those that have failed.
-func (p *pass) returnJobs(ctx context.Context, jobs []api.Job, home id.Node) (failed []api.Job) {
-	for _, job := range jobs {
-		if job.Kind != api.JobFree || job.Home() != home || len(job.PIDs) == 0 {
-			continue
-		}
-		if err := p.migrate(ctx, job, p.node, home, job.PIDs, true); err != nil {
-			p.failures[job.PID], failed = err, append(failed, job)
-		}
-	}
-	return failed
 }

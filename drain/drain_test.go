@@ -20,7 +20,8 @@ type fakeCluster struct {
 	hosts  map[id.PID]id.Node
 	pinned id.PID
 	server id.PID
-	away   id.PID // has a surrogate on its home node
+	away   id.PID   // has a surrogate on its home node
+	shm    []string // the files of every node
 	events []string
 }
 
@@ -45,6 +46,9 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 		reply.(*api.Loads).Loads = []api.Load{{Node: 1}, {Node: 2}, {Node: 3}}
 	case api.SurveyParams:
 		s := reply.(*api.Survey)
+		for _, name := range c.shm {
+			s.Shm, s.Objects = append(s.Shm, name), append(s.Objects, api.ShmObject(name))
+		}
 		for pid, host := range c.hosts {
 			if pid == c.away && pid.Home() == p.Node {
 				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Away: map[id.PID]id.Node{pid: host}})
@@ -175,4 +179,42 @@ func TestJobsStayWithTheirServer(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestJobsReturnWithTheirServer: an undrain separates no job from a server that it may use at 127.0.0.1.
+func TestJobsReturnWithTheirServer(t *testing.T) {
+	const client, server = jobOf3, jobOf3 + 1
+	for pinned, want := range map[id.PID]id.Node{0: 3, server: 1, client: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newFakeCluster()
+			c.hosts, c.server, c.pinned = map[id.PID]id.Node{client: 1, server: 1}, server, pinned
+			elsewhere, err := (&Drainer{Call: c.call, Moved: func(Move) {}}).Refill(t.Context(), 3)
+			testkit.Must(t, err)
+			testkit.Equal(t, fmt.Sprint("pinned: ", pinned), c.hosts, map[id.PID]id.Node{client: want, server: want})
+			testkit.Equal(t, "the jobs that stay", len(elsewhere), map[id.Node]int{1: 2, 3: 0}[want])
+		})
+	}
+}
+
+// TestRoundNeedsAnsweringVoters: a voter that has just crashed is still UP.
+func TestRoundNeedsAnsweringVoters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster()
+		c.status.Nodes[2].Name, c.status.Nodes[2].Machine = "node3", nil
+		round := c.roll(t, api.Round{}, api.RoundParams{Action: api.RoundStart, Nodes: []id.Node{2}})
+		if len(c.events) > 0 || !strings.Contains(round.Stopped, "node3 does not answer") {
+			t.Errorf("after %q, the round is %+v", c.events, round)
+		}
+	})
+}
+
+// TestObjectsThatWaitAreNoObstacle: they would move after the job.
+func TestObjectsThatWaitAreNoObstacle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster()
+		c.pinned, c.shm = jobOf3, []string{"a", "b"}
+		result, err := (&Drainer{Call: c.call, Moved: func(Move) {}}).Drain(t.Context(), 3)
+		testkit.Must(t, err)
+		testkit.Equal(t, "the result", result.Describe(3), []string{`Job 98311 ("") depends on node 3: it is pinned`})
+	})
 }

@@ -60,11 +60,21 @@ func (p *pass) moveObjects(ctx context.Context, s api.Survey) (tried bool) {
 	return true
 }
 
-// remainingObjects returns the objects of a survey that would be lost, with the reasons that are known.
-func (p *pass) remainingObjects(s api.Survey) (names []string) {
+// remainingObjects returns the objects of a survey that would be lost, with the reasons that are known. If jobs
+// stay, it omits the objects that only wait for those.
+func (p *pass) remainingObjects(s api.Survey, jobsStay bool) (names []string) {
+	movable := map[string]bool{}
+	for _, o := range s.SysV {
+		movable[o.Name()] = true
+	}
+	for _, name := range s.Shm {
+		movable[api.ShmObject(name)] = true
+	}
 	for _, name := range s.Objects {
 		if err, tried := p.objects[name]; err != nil {
 			names = append(names, fmt.Sprintf("%s, which cannot move: %v", name, err))
+		} else if jobsStay && movable[name] {
+			continue
 		} else if !p.DryRun || !tried && name != api.UnfinishedMigration { // that may be of another dry run
 			names = append(names, name)
 		}

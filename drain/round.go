@@ -24,6 +24,8 @@ const (
 	yieldTimeout = 30 * time.Second
 	// maxLog is the number of sentences that a round keeps, and maxSentence their size in bytes.
 	maxLog, maxSentence = 200, 500
+	// maxObstacles is the number of those sentences that name what a drain has left.
+	maxObstacles = maxLog / 2
 )
 
 // Roller carries out a rolling reboot on the leader. Each phase can be repeated, so the next leader continues it.
@@ -97,12 +99,14 @@ func (r *roll) say(format string, args ...any) {
 }
 
 func (r *roll) drainer(ctx context.Context) *Drainer {
-	return &Drainer{Call: r.Call, Caller: r.Caller, Force: r.Force, Prefer: r.Nodes[:r.Done], Moved: func(m Move) {
+	moved := func(m Move) {
 		r.say("%s", m.Describe(false))
 		if err := r.Store(ctx, r.Round); err != nil {
 			r.abandon(err)
 		}
-	}}
+	}
+	return &Drainer{Call: r.Call, Caller: r.Caller, Watched: true, Force: r.Force, Prefer: r.Nodes[:r.Done],
+		Moved: moved}
 }
 
 func (r *roll) status(ctx context.Context, node id.Node) (s *api.ClusterStatus, info api.NodeInfo, err error) {
@@ -119,7 +123,7 @@ func (r *roll) check(ctx context.Context, node id.Node) error {
 		return err
 	} else if !info.Works() {
 		return fmt.Errorf("it is %s; start it", info.State)
-	} else if err := s.CanSpareVoter(); err != nil && !r.Force {
+	} else if err := r.checkQuorum(s, node); err != nil {
 		return err
 	}
 	r.Before = api.RoundBaseline{Drained: info.State == api.Shutdown, Voters: workingVoters(s)}
@@ -128,6 +132,27 @@ func (r *roll) check(ctx context.Context, node id.Node) error {
 	}
 	r.Phase = api.PhaseDrain
 	r.say("[%d/%d] Draining %s (%d).", r.Done+1, len(r.Nodes), info.Name, node)
+	return nil
+}
+
+// checkQuorum fails if the quorum may not survive the reboot of a node. A voter that has just crashed is still UP, so
+// each must have answered.
+func (r *roll) checkQuorum(s *api.ClusterStatus, node id.Node) error {
+	if r.Force {
+		return nil
+	} else if err := s.CanSpareVoter(); err != nil {
+		return err
+	}
+	certain, silent := api.ClusterStatus{Nodes: slices.Clone(s.Nodes)}, ""
+	for i, n := range certain.Nodes {
+		if n.Votes() && n.Works() && n.Node != node && n.Node != s.Self && n.ClockOffset == nil && n.Machine == nil {
+			certain.Nodes[i].State, silent = api.Down, n.Name
+		}
+	}
+	if certain.CanSpareVoter() != nil {
+		return errno.New(errno.Unavailable, "", 0, "%s does not answer, and the quorum cannot spare another voter",
+			silent)
+	}
 	return nil
 }
 
@@ -169,13 +194,19 @@ func (r *roll) drain(ctx context.Context, node id.Node) error {
 	if err != nil {
 		return err
 	}
-	for _, line := range result.Describe(node) {
+	lines := result.Describe(node)
+	for _, line := range lines[:min(len(lines), maxObstacles)] {
 		r.say("%s", line)
+	}
+	if len(lines) > maxObstacles {
+		r.say("`ssi drain -n %d` lists %d more.", node, len(lines)-maxObstacles)
 	}
 	if !result.Empty() && !r.Force {
 		return errors.New("work would be lost with it; end that, or use --force")
 	}
-	if err := s.CanSpareVoter(); err != nil && !r.Force {
+	if s, _, err = r.status(ctx, node); err != nil { // the drain may have taken long
+		return err
+	} else if err := r.checkQuorum(s, node); err != nil {
 		return err
 	}
 	r.Phase, r.Before.Life = api.PhaseReboot, info.Incarnation
@@ -261,7 +292,9 @@ func (r *roll) refill(ctx context.Context, node id.Node) error {
 			r.say("%s cannot return: %s", Name(left.Job), left.Reason)
 		}
 	}
-	if r.Phase, r.Done = api.PhaseCheck, r.Done+1; r.Finished() {
+	if r.Phase, r.Done = api.PhaseCheck, r.Done+1; len(r.Nodes) == 1 {
+		r.say("Node %d has rebooted.", node)
+	} else if r.Finished() {
 		r.say("All %d nodes have rebooted.", len(r.Nodes))
 	}
 	return nil

@@ -26,18 +26,25 @@ func isServer(job api.Job) bool {
 // serverNode returns the node to which a free job must go, or 0 if it may go to any. It fails if the job must wait for
 // a server, unless the jobs are separated by force.
 func (p *pass) serverNode(ctx context.Context, job api.Job) (id.Node, error) {
-	home := job.Home()
-	i := slices.IndexFunc(p.waiting, func(server api.Job) bool { return server.Home() == home })
-	if i >= 0 && !job.Server && !p.separate {
-		return 0, fmt.Errorf("it may be a client of job %d, which listens on this node and has not moved",
-			p.waiting[i].PID)
+	if err := p.checkServers(job); err != nil {
+		return 0, err
 	}
 	if p.servers == nil {
 		if err := p.findServers(ctx); err != nil {
 			return 0, err
 		}
 	}
-	return p.servers[home], nil
+	return p.servers[job.Home()], nil
+}
+
+// checkServers fails if a job must wait for a server.
+func (p *pass) checkServers(job api.Job) error {
+	i := slices.IndexFunc(p.waiting, func(server api.Job) bool { return server.Home() == job.Home() })
+	if i >= 0 && !job.Server && !p.separate {
+		return fmt.Errorf("it may be a client of job %d, which listens on the same node and has not moved",
+			p.waiting[i].PID)
+	}
+	return nil
 }
 
 // findServers records the servers that are on other nodes, as after an earlier drain that has failed.
@@ -63,6 +70,10 @@ func (p *pass) findServers(ctx context.Context) error {
 
 // serverMoved records the node that has adopted a server.
 func (p *pass) serverMoved(job api.Job, to id.Node) {
-	p.waiting = slices.DeleteFunc(p.waiting, func(server api.Job) bool { return server.PID == job.PID })
+	p.serverLeft(job)
 	p.servers[job.Home()] = to
+}
+
+func (p *pass) serverLeft(job api.Job) {
+	p.waiting = slices.DeleteFunc(p.waiting, func(server api.Job) bool { return server.PID == job.PID })
 }

@@ -93,7 +93,22 @@ func TestPowerCutDuringRound(t *testing.T) {
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	waitRebooted(c, 2)
 	testkit.Must(t, c.StartNode(c.Context(), 3))
-	c.WaitOutput(1, "cat /run/round", "have rebooted")
+	c.WaitOutput(1, "cat /run/round", "Node 2 has rebooted")
 	c.WaitMatch(1, list, "^"+survivors+"\n$")
 	c.Expect(nil, "where_pid "+strings.Fields(survivors)[3], "^2\n$")
+}
+
+// TestRoundInTmux: the tmux in which a round is typed is a job like any other, and the command shows the whole round.
+// ssi drain cannot move itself, and says so.
+func TestRoundInTmux(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	testkit.Program(t, "tmux")
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, `cd /srv; tmux new -d 'sleep 98761' \; neww 'ssi drain -n 2 >dry 2>&1
+ssi reboot --rolling --node 2 >round 2>&1; echo status $? >>round; sleep 98762' </dev/null >/dev/null 2>&1`)
+	waitRebooted(c, 2)
+	c.WaitMatch(1, "cat /srv/round", "Node 2 has rebooted.\nstatus 0\n$")
+	c.Expect(nil, "cat /srv/dry; where_pid $(pgrep -xf 'sleep 98761')", "(?s)this command runs in it.*\n2\n$")
 }
