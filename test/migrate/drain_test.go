@@ -56,6 +56,19 @@ setsid sh -c 'trap "exit 7" USR1; echo >ready; while :; do sleep 0.1; done' </de
 cat ready >/dev/null; migrate -j 2 $! >/dev/null; where_pid $!; kill -USR1 $!; wait $!; echo $?`, "^2\n7\n$")
 }
 
+// TestParentSeesJobStop: a parent that stays is told when its job stops and continues, wherever the signal comes from.
+func TestParentSeesJobStop(t *testing.T) {
+	t.Parallel()
+	harness.StartCFS(t, 2).Expect(nil, `cd /srv; /usr/bin/python3 -c 'import os, signal, subprocess as sp
+job = sp.Popen(["sleep", "600"], start_new_session=True, stdin=sp.DEVNULL, stdout=sp.DEVNULL, stderr=sp.DEVNULL).pid
+sp.run(f"migrate -j 2 {job} >/dev/null", shell=True, check=True)
+for node, name in (1, "STOP"), (1, "CONT"), (2, "STOP"), (2, "CONT"), (2, "STOP"), (1, "TERM"):
+    sp.run(f"onnode {node} kill -{name} {job}", shell=True, check=True)
+    if name == "STOP": print(os.waitid(os.P_PID, job, os.WSTOPPED).si_code == os.CLD_STOPPED)
+    if name == "CONT": print(os.waitid(os.P_PID, job, os.WCONTINUED).si_code == os.CLD_CONTINUED)
+os.kill(job, signal.SIGCONT); print(os.waitid(os.P_PID, job, os.WEXITED).si_status)'`, "^(True\n){5}15\n$")
+}
+
 // TestSharedConnection: a member of a group does not run before another has started the socket that they share.
 // Until then the socket is in repair mode, and recv fails with EPERM.
 func TestSharedConnection(t *testing.T) {

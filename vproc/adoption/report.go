@@ -15,6 +15,7 @@ type Process struct {
 	Node        id.Node // its host
 	User, Saved uint32  // its real and saved user IDs, which decide who may signal it
 	Arriving    bool    // it is a copy that is not committed yet
+	State       byte    // as in proc_pid_stat(5); 0 if unknown
 }
 
 // Report lists the IDs of one home node that a host uses.

@@ -159,6 +159,15 @@ func (at *adoptedTable) exited(p *process, ws unix.WaitStatus) {
 	}
 }
 
+// stoppedOrContinued handles that event for any process in the processTable. Its parent may wait on its home node.
+func (at *adoptedTable) stoppedOrContinued(p *process) {
+	at.mu.Lock()
+	adopted := at.byPID[p.pid].process == p
+	if at.mu.Unlock(); adopted {
+		at.nodeLink.notifyHome(id.PID(p.pid).Home())
+	}
+}
+
 // report lists the IDs of a home node that adopted processes and their descendants use.
 func (at *adoptedTable) report(home id.Node) (r adoption.Report) {
 	if unix.Access(at.markPath(), unix.F_OK) != nil {
@@ -182,6 +191,9 @@ func (at *adoptedTable) report(home id.Node) (r adoption.Report) {
 			a, effective := adoption.Process{Arriving: p.arriving}, 0
 			status, _ := proc.File(int(pid), "status") // if it has exited, its holder follows soon
 			_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &a.User, &effective, &a.Saved)
+			if state := proc.Field(status, "State"); len(state) > 0 {
+				a.State = state[0]
+			}
 			r.Processes[id.PID(pid)] = a
 		}
 	}

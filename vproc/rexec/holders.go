@@ -60,7 +60,7 @@ func (ht *holderTable) recover(found map[int32]*intermediate) {
 		_ = pidfd.Close()
 		host, err := id.ParseNode(text)
 		if r := ht.intermediates.addInherited(found, pid); r != nil && err == nil {
-			r.holder, ht.held[pid] = true, sys.Boottime()
+			r.holder, r.mayBeStopped, ht.held[pid] = true, true, sys.Boottime()
 			ht.nodeLink.setHeld(pid, host)
 		}
 	})
@@ -170,7 +170,24 @@ func (ht *holderTable) hold(pid int32, p adoption.Process, began time.Duration) 
 	}
 	ht.held[pid] = since
 	ht.nodeLink.setHeld(pid, p.Node)
+	ht.mirrorState(pid, p.State)
 	return nil
+}
+
+// mirrorState stops and continues a holder with its process, if a parent on this node may wait for that.
+func (ht *holderTable) mirrorState(pid int32, state byte) {
+	ht.intermediates.with(pid, func(r *intermediate) {
+		switch p := r.p.Load(); {
+		case state == 'T':
+			if own, _ := proc.RelativesOf(pid); own.Parent > 1 && !ht.isHolder(own.Parent) && !p.Stopped() {
+				r.mayBeStopped = true
+				p.Stop(unix.SIGSTOP, false)
+			}
+		case state != 0 && state != 't' && r.mayBeStopped: // a traced process may be either
+			r.mayBeStopped = false
+			p.Continue()
+		}
+	})
 }
 
 func (ht *holderTable) create(pid int32, p adoption.Process) error {

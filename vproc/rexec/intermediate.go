@@ -38,6 +38,8 @@ type intermediate struct {
 
 	mu sync.Mutex                        // acquired before the locks of Places and of the command
 	p  atomic.Pointer[surrogate.Process] // written under mu; nil while the process is being restored into it
+
+	mayBeStopped bool // for a holder, see mirrorState; guarded by mu
 }
 
 // intermediateTable keeps the intermediate surrogates of this node for as long as relatives need them.

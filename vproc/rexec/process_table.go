@@ -20,6 +20,7 @@ type processTable struct {
 
 	parentWaits  func(parent int32) bool         // see intermediateTable.parentWaits
 	placedExited func(*process, unix.WaitStatus) // called when a process with its caller's PID has exited
+	stateChanged func(*process)                  // called when a process has stopped or continued
 	records      proc.Notes                      // the processes that a restarted rexecd must resume or hang up
 	reaping      proc.Notes                      // see reap
 	hangups      *hangups
@@ -125,6 +126,7 @@ func (pt *processTable) report(e proc.Exit) {
 		pt.ended(p, e)
 	default:
 		p.post(e.Status)
+		pt.stateChanged(p)
 	}
 }
 

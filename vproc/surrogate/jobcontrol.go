@@ -30,6 +30,17 @@ func (p *Process) Stop(sig unix.Signal, group bool) (stopped bool) {
 	return stopped
 }
 
+// Stopped reports whether the surrogate is stopped.
+func (p *Process) Stopped() (stopped bool) {
+	_ = p.do(func(t *tracee) error {
+		_ = t.block(0)                    // if this fails, so does the call
+		_, err := t.call(unix.SYS_GETPID) // which notices a SIGCONT
+		stopped = t.stopped
+		return err
+	})
+	return stopped
+}
+
 // Continue continues the surrogate if it is stopped. Pending signals are left for Next, which does not report this
 // SIGCONT.
 func (p *Process) Continue() {
