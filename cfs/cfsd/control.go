@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"reflect"
 	"slices"
 	"sync"
@@ -29,7 +30,7 @@ const firstPoll, lastPoll = 2 * time.Millisecond, 100 * time.Millisecond
 // Control is the node daemon's side of the role. Until there is a mount it neither keeps nor starts anything. Its
 // methods are safe for concurrent use.
 type Control struct {
-	keep *keeper.Client
+	keep pid1
 
 	mu      sync.Mutex
 	flushes map[string]*semaphore.Weighted // see flushSlots
@@ -38,6 +39,14 @@ type Control struct {
 	kept    bool  // PID 1 has the plan, and runs the role
 	// How many plans it was given, and how many of them the role is known to have read.
 	written, heeded int
+}
+
+// pid1 is what Control needs of keeper.Client.
+type pid1 interface {
+	Put(name string, f *os.File) error
+	Drop(name string) error
+	Listen(name, network, addr string) (net.Listener, error)
+	StartCFS() error
 }
 
 // NewControl goes on with the plan of an earlier daemon.
