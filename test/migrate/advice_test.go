@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestAdviceDuringPostCopy: MADV_WIPEONFORK covers the pages that have not arrived, however it is given.
@@ -24,8 +25,12 @@ func TestAdviceDuringPostCopy(t *testing.T) {
 		}
 	}
 
-	// An earlier ring would avoid the wait, so it must prevent the migration, even before it is mapped.
-	c.Expect(nil, `/usr/bin/python3 -Sc 'import ctypes
-call = ctypes.CDLL(None).syscall
-print(call(425, 1, ctypes.create_string_buffer(120)) < 0 or call(0x5506, 2) < 0)'`, "^True\n$")
+	// An earlier ring would avoid the wait, so it must prevent post-copy, even before it is mapped.
+	for ring, want := range map[string]string{"0": "1", "1": "0"} {
+		c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -Suc 'import ctypes, sys
+if int(sys.argv[1]): assert ctypes.CDLL(None).syscall(425, 1, ctypes.create_string_buffer(120)) >= 0
+ballast = b"x" * 20000000
+print(input()); sys.stdin.read()' `+ring+`; ask a; migrate --json --memory post 2 $P | grep -c bytes_later; end`,
+			"^a\n"+want+"\nstatus 0\n$")
+	}
 }
