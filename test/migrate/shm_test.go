@@ -121,9 +121,9 @@ func TestDrainIdleShmFiles(t *testing.T) {
 truncate -s 5G sparse; echo end >>sparse; : >'two words'; mkdir dir; echo lost >dir/file`)
 	const describe = "cd /dev/shm; stat -c '%n %s %b %U %a %Y' data sparse two*; cksum data; tail -c 4 sparse"
 	before := c.Script(2, describe)
-	for _, drain := range []string{"ssi drain -n 2", "ssi drain 2"} {
-		c.Expect(nil, "! "+drain+" 2>/dev/null", `^Node 2 has file "/dev/shm/dir", which cannot move: .*regular.*\n$`)
-	}
+	const obstacle = `^Node 2 has file "/dev/shm/dir", which cannot move: .*regular.*\n`
+	c.Expect(nil, "! ssi drain -n 2 2>/dev/null", obstacle+"$")
+	c.Expect(nil, "! ssi drain 2 2>/dev/null", obstacle+"Node 2 takes no work until .*\n$")
 	c.Expect(nil, "rm -r /dev/shm/dir; ssi drain 2", "^Node 2 is drained.\n$")
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.ExpectEqual("the files", c.Script(3, describe), before)

@@ -138,7 +138,7 @@ quietly migrate $host $(cat pid); echo >go; wait; on 1 'print(semctl(told("sem")
 start 'log = open("/run/log", "w"); tell("msg", msgget(0, 0o600))' \
 	'send(told("msg"), 1, "kept"); tell("ready", 1)' 'while not os.path.exists("go"): time.sleep(0.05)' 'print("end")'
 await ready; ` + refused + `quietly ssi drain --force 2; node_of msg; on 1 'print(receive(told("msg")))'; finish`,
-			`(?s)^Job .*\nNode 2 has System V message queue \d+\.\n.*\n[13]\n1:kept\nend\n$`},
+			`^Job .*\nNode 2 takes no work until .*\ndrain: .*\n[13]\n1:kept\nend\n$`},
 		{"a node-local object", "onnode 2 localview ipcmk -Q >/dev/null; " + refused,
 			`^Node 2 has System V message queue \d+\.\n`},
 	} {
