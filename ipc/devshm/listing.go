@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -63,20 +62,17 @@ func (q request) list() error {
 // listing returns the names in the request's directory.
 func (q request) listing() ([]*Name, error) {
 	q.Detach()
-	dir, err := q.s.readDir(q.ctx, homeOf(q.Node), q.Node)
+	read := q.s.readRoot
+	if q.Node != fuse.Root {
+		read = func(ctx context.Context) (*Reply, error) { return q.s.readDir(ctx, homeOf(q.Node), q.Node) }
+	}
+	dir, err := read(q.ctx)
 	if errors.Is(err, iod.ErrGone) {
 		return nil, unix.ESTALE
 	} else if err != nil {
 		return nil, unix.EIO
 	}
 	all := dir.GetNames()
-	if q.Node == fuse.Root {
-		theirs, err := q.s.namesElsewhere(q.ctx)
-		if err != nil {
-			return nil, unix.EIO
-		}
-		all = append(all, theirs...)
-	}
 	slices.SortStableFunc(all, func(a, b *Name) int { return bytes.Compare(a.GetName(), b.GetName()) })
 	all = slices.CompactFunc(all, func(a, b *Name) bool { return bytes.Equal(a.GetName(), b.GetName()) })
 	dots := []*Name{{Name: []byte("."), Attr: &Attr{Node: q.Node, Mode: unix.S_IFDIR}},
@@ -84,13 +80,40 @@ func (q request) listing() ([]*Name, error) {
 	return append(dots, all...), dir.err()
 }
 
-// namesElsewhere returns the shared names in the roots of all other nodes.
-func (s *Server) namesElsewhere(ctx context.Context) ([]*Name, error) {
-	lists, err := iod.All(s.host, func(n id.Node) ([]*Name, error) {
-		reply, err := s.readDir(ctx, n, fuse.Root) // an error number means that the node shares no /dev/shm
-		return reply.GetNames(), unlessUnsupported(err)
+// readRoot returns the names in this node's root, and the shared ones of all other nodes. A name can occur more than
+// once; the first is the best.
+func (s *Server) readRoot(ctx context.Context) (root *Reply, err error) {
+	err = s.names.List(func() (map[id.Node][]byte, error) {
+		earlier := root.GetNames()
+		if root, err = s.readDir(ctx, 0, fuse.Root); err != nil {
+			return nil, err
+		}
+		theirs, err := s.otherRoots(ctx)
+		versions := map[id.Node][]byte{}
+		for n, reply := range theirs {
+			root.Names, versions[n] = append(root.Names, reply.GetNames()...), reply.GetData()
+		}
+		root.Names = append(root.Names, earlier...)
+		return versions, err
 	})
-	return slices.Concat(slices.Collect(maps.Values(lists))...), err
+	return root, err
+}
+
+// namesElsewhere returns the shared names in the roots of all other nodes.
+func (s *Server) namesElsewhere(ctx context.Context) (all []*Name, _ error) {
+	roots, err := s.otherRoots(ctx)
+	for _, root := range roots {
+		all = append(all, root.GetNames()...)
+	}
+	return all, err
+}
+
+// otherRoots reads the roots of all other nodes. An error number in a reply means that its node shares no /dev/shm.
+func (s *Server) otherRoots(ctx context.Context) (map[id.Node]*Reply, error) {
+	return iod.All(s.host, func(n id.Node) (*Reply, error) {
+		reply, err := s.readDir(ctx, n, fuse.Root)
+		return reply, unlessUnsupported(err)
+	})
 }
 
 // readDir is tmpfs.list at a home node (0 for this one). An earlier release sends all names in its first reply.
@@ -140,7 +163,9 @@ func (s *Server) listShared(regularOnly bool) (all []*Name) {
 // serveList answers another node's Readdir.
 func (s *Server) serveList(r *Request) *Reply {
 	if r.GetNode() == fuse.Root {
-		return pageOf(s.listShared(r.GetFlags()&allTypes == 0), r)
+		page := pageOf(s.listShared(r.GetFlags()&allTypes == 0), r)
+		page.Data = s.names.Versions()
+		return page
 	}
 	dir := s.tmpfs.list(r.GetNode())
 	page := pageOf(dir.GetNames(), r)

@@ -1,12 +1,14 @@
 package names
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
 	"maps"
 	"math/rand/v2"
+	"strings"
 
 	"ssi/cluster/iod"
 	"ssi/internal/errno"
@@ -20,6 +22,12 @@ import (
 const buckets = 64
 
 func bucketOf(name string) uint32 { return crc32.ChecksumIEEE([]byte(name)) % buckets }
+
+// versionSize is the length of a version.
+const versionSize = 8
+
+// maxListRounds limits the repetitions in List.
+const maxListRounds = 8
 
 func newVersion() string { return string(binary.BigEndian.AppendUint64(nil, rand.Uint64())) }
 
@@ -99,4 +107,50 @@ func (t *Table) noteVersions(name string, known map[id.Node]string, answers map[
 	maps.Copy(now, changed)
 	t.seen[bucketOf(name)] = now
 	return false
+}
+
+// Versions returns the versions of all buckets, for the List of another node. Call it after reading the names.
+func (t *Table) Versions() []byte {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return []byte(strings.Join(t.versions[:], ""))
+}
+
+// List repeats a round that reads the names of all nodes, until each bucket has had one without a move. The union of
+// the rounds then has every name that has existed throughout, unless one has moved in each of maxListRounds. round
+// returns the Versions of the other nodes, which are empty for an earlier release.
+func (t *Table) List(round func() (map[id.Node][]byte, error)) error {
+	doubtful := ^uint64(0) // a bit for each bucket
+	for range maxListRounds {
+		own := t.Versions()
+		t.mu.Lock()
+		known := t.listed
+		t.mu.Unlock()
+		now, err := round()
+		if err != nil {
+			return err
+		}
+		moved := changedBuckets(own, t.Versions())
+		for n, versions := range now {
+			moved |= changedBuckets(known[n], versions)
+		}
+		t.mu.Lock()
+		t.listed = now
+		t.mu.Unlock()
+		if doubtful &= moved; doubtful == 0 {
+			break
+		}
+	}
+	return nil
+}
+
+// changedBuckets compares two results of Versions.
+func changedBuckets(before, now []byte) (bits uint64) {
+	for b := range min(len(now)/versionSize, buckets) {
+		from, to := b*versionSize, (b+1)*versionSize
+		if len(before) < to || !bytes.Equal(before[from:to], now[from:to]) {
+			bits |= 1 << b
+		}
+	}
+	return bits
 }
