@@ -70,6 +70,17 @@ until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
 	}
 }
 
+// TestProcBeforeFirstPoll: a process returns to a home node whose /proc has never looked for it. Its restore opens a
+// file there, and another process looks for it at any time.
+func TestProcBeforeFirstPoll(t *testing.T) {
+	t.Parallel()
+	harness.StartOneRoot(t, 2).Expect(nil, harness.DialogPrelude+`for i in $(seq 20); do
+	run onnode 2 bash -c 'exec 5</proc/$$/where; echo ready; read; read n </proc/$$/where; echo $n'; read -r line <&4
+	migrate 1 $P >/dev/null & sleep 0.0$((i % 10))$((i % 3 * 3)); [ -d /proc/$P ] || echo missing
+	wait $!; echo >&3; end
+done | sort | uniq -c`, `^ *20 1\n *20 status 0\n$`)
+}
+
 // TestLocationIsRestored: the home node learns where a process runs from its surrogate, if the node daemon has died
 // before it could record that.
 func TestLocationIsRestored(t *testing.T) {

@@ -229,14 +229,18 @@ func fixedName(name string) uint64 {
 // is local, is told at once; else its node is asked.
 func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 	unsure := t.unsure(pid) // first, because the outage may end
+	own := t.transits.get(pid)
 	n, node := t.process(pid)
-	if n == 0 && unsure {
+	if own.GetState() == Transit_ARRIVING && t.transits.get(t.processOf(r.PID)).GetState() == Transit_ARRIVING {
+		t.tellPID(r, pid, localPID(pid)) // the restore is opening the process's files, and must not wait for itself
+		return
+	} else if n == 0 && unsure {
 		t.postpone(r)
 		return
 	}
 	surrogate := false
 	switch lives := t.table.lives(pid); {
-	case n == 0 && !t.foreign(pid) && (lives != 0 || t.table.inTransit(pid, t.transits.get(pid))):
+	case n == 0 && !t.foreign(pid) && (lives != 0 || own != nil || t.table.inTransit(pid, nil)):
 		t.wait(r, func(context.Context) { t.lookupUnknown(r, pid) })
 		return
 	case n == 0:

@@ -234,6 +234,8 @@ func (t *tree) ofProcess(q *process, i ident) (object, bool) {
 	switch {
 	case i.file() == fileDir && !i.far && t.tracer(q.pid) != 0:
 		o.name = 0 // the tracer must not find the result of another caller's lookup
+	case i.file() == fileDir && t.transits.get(q.pid).GetState() == Transit_ARRIVING:
+		o.name = 0 // it is about to be local
 	case i.file() == fileWhere:
 		o.give([]byte(q.node.String() + "\n"))
 	case i.file() == fileCmdline && q.long:

@@ -126,6 +126,11 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 			s.gone = append(s.gone, &process{node: t.self, pid: pid})
 		}
 	}
+	for pid := range away {
+		if t.away[pid] == 0 { // it may have returned
+			s.gone = append(s.gone, &process{node: t.self, pid: pid})
+		}
+	}
 	for _, pid := range c.GetPlaced() { // its name may be known as that of its surrogate
 		s.gone = append(s.gone, &process{node: t.self, pid: id.PID(pid)})
 	}
@@ -384,11 +389,13 @@ func (t *Table) nodes() []id.Node {
 // PID that is not a placeholder runs here, whatever other nodes publish.
 func (t *Table) place(pid id.PID, standin func(id.PID) bool) (q *process, local bool) {
 	t.mu.Lock()
-	q, self, hidden := t.get(pid), t.self, t.hidden[pid]
+	q, self, hidden, away := t.get(pid), t.self, t.hidden[pid], t.away[pid] != 0
 	t.mu.Unlock()
 	switch home := pid.Home(); {
 	case hidden && standin(pid): // t.hidden lags, and a placeholder may have become a process since
 		return q, false
+	case home == self && q != nil && !away && !standin(pid): // it has returned since its last node was polled
+		return nil, true
 	case home == self: // else it is a surrogate; until the other node tells of the process, all there is
 		return q, q == nil
 	case home == 0 || !standin(pid):

@@ -82,7 +82,7 @@ func TestTable(t *testing.T) {
 	}
 	// One from here lives there: what has its PID here is a surrogate.
 	apply(2, &PollReply{Instance: 2, At: 4, Processes: []*Process{message(one, "away")}}, []int{one}, []int{one})
-	standin := func(pid id.PID) bool { return pid == two+1 || pid == tri+1 }
+	standin := func(pid id.PID) bool { return pid == one || pid == two+1 || pid == tri+1 }
 	for _, c := range []struct {
 		pid   id.PID
 		node  id.Node
@@ -99,6 +99,9 @@ func TestTable(t *testing.T) {
 		if local != c.local || (q == nil) != (c.node == 0) || q != nil && q.node != c.node {
 			t.Errorf("%d is %+v, local %v; want that of node %d, %v", c.pid, q, local, c.node, c.local)
 		}
+	}
+	if _, local := tab.place(one, func(id.PID) bool { return false }); !local {
+		t.Error("a process that has replaced its surrogate is not local")
 	}
 	// The node leaves: the surrogate at home shows again.
 	s := tab.setCluster(newCluster(1, 3))
@@ -124,7 +127,7 @@ func TestTable(t *testing.T) {
 		t.Errorf("a placeholder is %+v, local %v", q, local)
 	}
 	// The placeholder has become a restarted process, and the node daemon has not said so yet.
-	if _, local := tab.place(one, standin); !local {
+	if _, local := tab.place(one, func(id.PID) bool { return false }); !local {
 		t.Error("a process that was a placeholder is hidden")
 	}
 	if n := tab.lives(one + 1); n != 3 || tab.lives(one) != 0 {
