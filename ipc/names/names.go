@@ -50,7 +50,7 @@ type Table struct {
 	record   *record // nil if the table uses no index
 	claims   map[string]*claim
 	versions [buckets]string             // this node's; see Moved
-	listed   map[id.Node][]byte          // the Versions of other nodes in the last round of List; replaced, never changed
+	listed   map[id.Node][]byte          // the last result of a round of List; replaced, never changed
 	seen     [buckets]map[id.Node]string // those of other nodes; the maps do not change
 }
 

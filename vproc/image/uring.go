@@ -25,8 +25,8 @@ const kindUring, uringName = "io_uring", "anon_inode:[io_uring]"
 
 const (
 	// The kernel searches for room downward from below the stack, and then upward from a random address between
-	// firstLegacyBase and lastLegacyBase. It only does the latter for a process with the legacy layout, so the rings of
-	// that may be out of its reach in the next task; see mapUrings.
+	// firstLegacyBase and lastLegacyBase. It only does the latter for a process with the legacy layout, whose rings
+	// may therefore be out of its reach in the next task; see mapUrings.
 	firstLegacyBase, lastLegacyBase = topOfMemory / 3, 1 << 46
 	// topOfMemory is the end of the addresses that mmap(2) chooses.
 	topOfMemory = 1<<47 - pageSize

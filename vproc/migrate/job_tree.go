@@ -107,8 +107,7 @@ func (eng *Engine) checkMember(c *image.Child, members []int32) error {
 	case eng.isSubstitute(c.Pid):
 		return fmt.Errorf("its process %d runs on another node; migrate that to node %d first", c.Pid, eng.c.Node)
 	case eng.c.Host.HasCaller(c.Pid) && atHome:
-		return fmt.Errorf("its process %d has the streams of a command that is still running; wait for that, or end it",
-			c.Pid)
+		return fmt.Errorf("its process %d has the streams of a running command; wait for it, or end it", c.Pid)
 	case eng.c.Host.HasCaller(c.Pid):
 		return fmt.Errorf("its process %d has a surrogate or a caller; migrate it to node %d first", c.Pid,
 			id.PID(c.Pid).Home())

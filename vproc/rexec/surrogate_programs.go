@@ -103,7 +103,7 @@ func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error 
 }
 
 // limitStack gives the next execve(2) the usual address space layout, as it does for a set-user-ID program. Under
-// `ulimit -s unlimited` the kernel could not choose the old addresses of an io_uring. The restore sets the limit again.
+// `ulimit -s unlimited` the kernel could not choose the old addresses of an io_uring. The restore resets the limit.
 func limitStack(p *inject.Process) error {
 	const usual = 8 << 20 // _STK_LIM
 	limits, err := proc.LimitsOf(p.PID)
