@@ -129,7 +129,7 @@ func (r rollingReboot) roll(ctx context.Context) error {
 // drainSelf implements control.Orders.Drain.
 func (a *assembly) drainSelf(ctx context.Context, force bool) error {
 	d := drain.Drainer{Call: callLocal, Force: force,
-		Moved: func(m drain.Move) { a.log.Info(m.Describe(false), "op", "shutdown") }}
+		Moved: func(m drain.Move) { a.log.Info("migrated a job", "op", "shutdown", "what", m.Describe(false)) }}
 	result, err := d.Drain(ctx, a.cluster.Self())
 	if err != nil || result.Empty() {
 		return err
