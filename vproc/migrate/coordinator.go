@@ -131,7 +131,7 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.
 		m.PID, m.With = pid, nil
 		if err := co.check(m); err == nil {
 			g = append(g, m)
-		} else if own, there := proc.RelativesOf(int32(taskOf(pid))); there && own.State != 'Z' {
+		} else if !exitsSoon(ctx, pid) {
 			return nil, errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", pid, err)
 		}
 	}
@@ -147,6 +147,15 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.
 		}
 	}
 	return all, nil
+}
+
+// exitsSoon reports whether a process has exited within exitTimeout. An exiting process loses its memory and
+// namespaces, and so fails the checks, before it is a zombie.
+func exitsSoon(ctx context.Context, pid id.PID) bool {
+	return poll.Until(ctx, exitTimeout, func() bool {
+		own, exists := proc.RelativesOf(int32(taskOf(pid)))
+		return !exists || own.State == 'Z'
+	})
 }
 
 func (co *Coordinator) isAdopted(pid id.PID) bool { return co.c.Adopted != nil && co.c.Adopted(pid) }
