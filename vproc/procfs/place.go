@@ -64,10 +64,16 @@ func isStandIn(real *os.File, pid id.PID) bool {
 	return link(pidName(pid)+"/exe") == surrogateProgram && link(pidName(pid)+"/ns/user") == link("self/ns/user")
 }
 
-// runs reports whether the task of an arriving process is the process, which rexecd no longer traces.
+// runs reports whether the task of an arriving process is the process, which rexecd no longer traces. Before rexecd
+// traces it, the task has one of ssi's programs, but not always the name of a placeholder.
 func (t *tree) runs(pid id.PID) bool {
-	return !t.standin(pid) && string(proc.Field(headOf(t.real, pid, "status"), "TracerPid")) == "0" &&
-		hasMemory(headOf(t.real, pid, "statm"))
+	exe, err := readLink(int(t.real.Fd()), pidName(pid)+"/exe")
+	own, _ := readLink(int(t.real.Fd()), "self/exe") // then it matches nothing
+	if err != nil || bytes.Equal(exe, own) || bytes.HasPrefix(exe, []byte("/memfd:"+proc.StandIn)) ||
+		bytes.HasPrefix(exe, []byte(keeper.RunDir+"/")) {
+		return false
+	}
+	return string(proc.Field(headOf(t.real, pid, "status"), "TracerPid")) == "0"
 }
 
 // hasMemory reports whether a statm is that of a process that has not exited.
