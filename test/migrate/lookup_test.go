@@ -46,7 +46,8 @@ D=$(mktemp -dp /srv) NODES='%s' PROBE='%s'
 	}
 }
 
-// TestProcDuringMigration: /proc has a migrating process under its own name, on every node.
+// TestProcDuringMigration: every node lists a migrating process, and a node that takes no part shows it under its own
+// name. On the others, a slow reader can be inside the kernel's directory at the commit; see decision 0132.
 func TestProcDuringMigration(t *testing.T) {
 	testkit.Rotate(t)
 	t.Parallel()
@@ -60,11 +61,15 @@ func TestProcDuringMigration(t *testing.T) {
 			"pgrep":   `[ "$(pgrep -xf "sleep 60[0]")" = $P ]`,
 			"ps":      `[ "$(ps -o comm= -p $P)" = sleep ]`,
 		} {
+			nodes := "4"
+			if name == "listing" {
+				nodes = "1 3 4"
+			}
 			c.Subtest(name+option, func(c *harness.Cluster) {
-				c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='1 3 4' PROBE='%s' OPTION=%s
+				c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='%s' PROBE='%s' OPTION=%s
 setsid -f sh -c 'echo $$ >$0/pid; exec sleep 600' $D </dev/null >/dev/null 2>&1
 until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
-%s ssi kill $P; while [ -d /proc/$P ]; do sleep 0.01; done`, probe, option, whileMigrating()), "^$")
+%s ssi kill $P; while [ -d /proc/$P ]; do sleep 0.01; done`, nodes, probe, option, whileMigrating()), "^$")
 			})
 		}
 	}
