@@ -76,11 +76,14 @@ func NewNode(root string, self id.Node, placed, hidden func(id.PID) bool) (*Node
 func (n *Node) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, error) {
 	pid := id.PID(req.GetPid())
 	migrated := pid.Home() == n.Publisher.self && !n.shown(pid) // first, because the process may return meanwhile
+	before := n.Transits.get(pid)
 	rep, err := n.Fetcher.Fetch(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	if req.GetFollow() && hasDeparted(n.Publisher.dir, n.Transits.get(pid)) {
+	after := n.Transits.get(pid)
+	returning := before.GetState() == Transit_ARRIVING || after.GetState() == Transit_ARRIVING
+	if req.GetFollow() && (returning || hasDeparted(n.Publisher.dir, after)) {
 		return &FetchReply{Departed: true}, nil
 	}
 	rep.Migrated = migrated

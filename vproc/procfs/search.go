@@ -49,11 +49,11 @@ func (t *Table) departed() []id.PID {
 	return slices.Collect(maps.Keys(t.departures))
 }
 
-// lastOn returns a process as it was before it recently left node n, or nil.
-func (t *Table) lastOn(n id.Node, pid id.PID) *process {
+// beforeDeparture returns a process as it was before it last left another node, if that was recent; or nil.
+func (t *Table) beforeDeparture(pid id.PID) *process {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if d := t.departures[pid]; d.last != nil && d.last.node == n && time.Since(d.time) <= leftFor {
+	if d := t.departures[pid]; time.Since(d.time) <= leftFor {
 		return d.last
 	}
 	return nil
@@ -123,7 +123,7 @@ func (t *tree) processOn(i ident) (q *process, current bool) {
 		return q, true
 	}
 	if i.node != t.table.itself() {
-		return t.table.lastOn(i.node, i.pid), false
+		return t.table.beforeDeparture(i.pid), false
 	}
 	m := t.transits.get(i.pid).GetProcess()
 	if m == nil { // a file that was opened during a migration that has failed

@@ -59,7 +59,7 @@ func TestInTransit(t *testing.T) {
 	answer(2, false, &PollReply{Full: true, Processes: []*Process{message(two, "a")}})
 	answer(3, false, &PollReply{Full: true})
 	answer(2, true, &PollReply{Gone: []int32{two}, Transits: []*Transit{{Pid: two, State: Transit_LEFT}}})
-	if tab.find(two) != nil || tab.lastOn(2, two) == nil {
+	if tab.find(two) != nil || tab.beforeDeparture(two) == nil {
 		t.Error("the process must be gone, except for those who have resolved its name")
 	}
 	answer(2, true, &PollReply{})
