@@ -7,7 +7,9 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -344,5 +346,45 @@ func TestEvictionDuringRevoke(t *testing.T) {
 		testkit.Must(t, calls.Wait())
 		testkit.Eventually(t, "the old pages are gone", func() bool { return c.Status(1).Connected })
 		testkit.Must(t, errorOf(writer.WriteString("x")))
+	}
+}
+
+// A node that loses the cluster but still reaches the server loses no write that has succeeded.
+func TestEndingLeaseSendsChanges(t *testing.T) {
+	const record = "0123456789abcde\n"
+	for name, writer := range map[string]struct{ setup, write, files string }{
+		"new files":        {"0", "f := open(f'n{i}', O_WRONLY | O_CREAT), write(f, record), close(f)", "n*"},
+		"appends":          {"f := open('log', O_WRONLY | O_CREAT | O_APPEND)", "write(f, record)", "log"},
+		"write-back cache": {"f := open('large', O_RDWR)", "write(f, record)", "large"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := Start(t, Options{})
+			testkit.WriteFile(t, c.Export+"/large", strings.Repeat("x", 1<<20), 0o644)
+			p := interpret(t, c, c.Dir(1), itself)
+			c.Lease(1, 1, 3*time.Second)
+			p.must(fmt.Sprintf("record := b%q, done := [], %s", record, writer.setup))
+			// The loop ends with the first error, or when the node has returned.
+			loop := "i = 0\nwhile not access(%q, F_OK): (%s); done.append(i); i += 1; __import__('time').sleep(.001)"
+			stop := t.TempDir() + "/stop"
+			fmt.Fprintf(p.in, "exec(%q)\n", fmt.Sprintf(loop, stop, writer.write))
+			testkit.Eventually(t, "the lease ends", func() bool { return !c.Status(1).Connected })
+			testkit.WriteFile(t, stop, "", 0o644)
+			c.Do(Evict(1))
+			c.Lease(1, 2, time.Hour)
+			p.answer()
+			succeeded, err := strconv.Atoi(p.eval("len(done)"))
+			testkit.Must(t, err)
+			stored := 0
+			files, _ := filepath.Glob(c.Dir(2) + "/" + writer.files)
+			for _, file := range files {
+				text, err := os.ReadFile(file)
+				testkit.Must(t, err)
+				stored += strings.Count(string(text), record)
+			}
+			if succeeded == 0 || stored < succeeded {
+				t.Errorf("%d writes have succeeded, and %d are stored", succeeded, stored)
+			}
+		})
 	}
 }

@@ -72,10 +72,10 @@
 //
 // # Leases
 //
-// Tokens and locks are valid for as long as the node's membership lease (lease.go). When the lease expires, the client
-// invalidates the kernel's caches and stops the commands run by `ssi lock` (lock_commands.go). Processes that lose
-// locks in an eviction cannot change files on any mount of the Group until they release those locks (lock_lost.go,
-// lock_admission.go).
+// Tokens and locks are valid for as long as the node's membership lease (lease.go). In its last third, every change
+// waits for the server. When the lease expires, the client invalidates the kernel's caches and stops the commands run
+// by `ssi lock` (lock_commands.go). Processes that lose locks in an eviction cannot change files on any mount of the
+// Group until they release those locks (lock_lost.go, lock_admission.go).
 //
 // # Crash recovery
 //

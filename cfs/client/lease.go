@@ -16,6 +16,9 @@ import (
 // The intervals at which a valid and an expired lease are read again.
 const validPoll, expiredPoll = 250 * time.Millisecond, 20 * time.Millisecond
 
+// endingShare is the inverse of the part of a lease in which it is ending. A change of leader takes less than the rest.
+const endingShare = 3
+
 // Keys of the state table (savedstate.go). Earlier releases ignore them.
 const (
 	keyIncarnation = 'I' // 0: Lease.Incarnation
@@ -39,8 +42,10 @@ type leaseState struct {
 	group       *Group
 	readLease   func() Lease // nil before Join
 	incarnation uint64
-	leaseEnd    time.Time // zero: never
-	suspended   bool      // the lease has lapsed, and no server has confirmed the session since
+	leaseEnd    time.Time     // zero: never
+	leaseLength time.Duration // the longest Lease.Left so far
+	leaseEnding bool          // see noteLeaseEnding
+	suspended   bool          // the lease has lapsed, and no server has confirmed the session since
 
 	lostLocks   *lock.Table // lost in an eviction, and not yet released by their owners
 	lostHolders map[*inode]holder.Set
@@ -91,7 +96,7 @@ func (c *Client) watchLease() {
 			c.recallWritablePages()
 		}
 		epoch = g.epoch
-		pause := min(c.leaseLeft(), validPoll)
+		pause := min(c.untilLeaseStep(), validPoll)
 		if pause == 0 && c.suspended {
 			pause = expiredPoll
 		}
@@ -109,10 +114,28 @@ func (c *Client) leaseLeft() time.Duration {
 	return max(0, min(c.leaseEnd.Sub(now), c.leaseEnd.Round(0).Sub(now)))
 }
 
-// checkLease suspends the client if its lease has expired. After a pause, requests may run before watchLease does.
+// untilLeaseStep is the time until the lease that was read last is ending or, if it already is, until it expires.
+func (c *Client) untilLeaseStep() time.Duration {
+	if c.leaseEnding {
+		return c.leaseLeft()
+	}
+	return max(0, c.leaseLeft()-c.leaseLength/endingShare)
+}
+
+// checkLease acts on a lease that is ending or has expired. After a pause, requests may run before watchLease does.
 func (c *Client) checkLease() {
-	if c.leaseLeft() == 0 {
+	if c.untilLeaseStep() == 0 {
 		c.renewLease()
+	}
+}
+
+// noteLeaseEnding sends all buffered changes when the lease enters its last third, and makes later changes wait for
+// the server. A node that has lost only the cluster then has no unsent changes when it is declared dead.
+func (c *Client) noteLeaseEnding() {
+	was, left := c.leaseEnding, c.leaseLeft()
+	if c.leaseEnding = left <= c.leaseLength/endingShare; c.leaseEnding && !was && left > 0 {
+		c.writeThroughAll()
+		c.flushSoon()
 	}
 }
 
@@ -120,7 +143,7 @@ func (c *Client) checkLease() {
 func (c *Client) renewLease() {
 	now, before, wasExpired := time.Now(), c.incarnation, c.leaseLeft() == 0
 	lease := c.readLease()
-	c.incarnation, c.leaseEnd = lease.Incarnation, now.Add(lease.Left)
+	c.incarnation, c.leaseEnd, c.leaseLength = lease.Incarnation, now.Add(lease.Left), max(c.leaseLength, lease.Left)
 	switch {
 	case lease.Incarnation == 0:
 		c.leaseEnd = time.Time{}
@@ -136,6 +159,7 @@ func (c *Client) renewLease() {
 			}
 		}
 	}
+	c.noteLeaseEnding()
 	if before != c.incarnation {
 		c.saveState(stateKey(keyIncarnation, 0, ""), binary.BigEndian.AppendUint64(nil, c.incarnation))
 	}

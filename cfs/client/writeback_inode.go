@@ -130,8 +130,8 @@ func (c *Client) writeBackAll() <-chan struct{} {
 	return done
 }
 
-// writeThroughAll is called when the disk is nearly full. It collects the kernel's dirty pages while there is still
-// space.
+// writeThroughAll is called when the disk is nearly full or the lease is ending. It collects the kernel's dirty pages
+// while they can still be stored.
 func (c *Client) writeThroughAll() {
 	for _, n := range c.inodesWithWB() {
 		c.invalidateWBAttr(n)

@@ -177,7 +177,7 @@ func (q *request) writeWB(n *inode) unix.Errno {
 // writesThrough reports whether each write(2) to a write-back inode must send a request: because it may fail, because
 // it may have to clear set-ID bits, or because other nodes use the file.
 func (c *Client) writesThrough(n *inode) bool {
-	return c.credit == 0 || n.traits&rpc.Unusual != 0 || n.attr.Mode&setID != 0 ||
+	return c.credit == 0 || c.leaseEnding || n.traits&rpc.Unusual != 0 || n.attr.Mode&setID != 0 ||
 		n.others&rpc.Open != 0 || n.revoking || n.token != token.Write
 }
 

@@ -1,6 +1,7 @@
 package cfs_test
 
 import (
+	"strings"
 	"testing"
 
 	"ssi/internal/api"
@@ -38,6 +39,27 @@ for text in "open", "written": os.write(f, bytes(4096)); print(text); os.read(4,
 	c.ExpectStatus(nil, "onnode 1 sync -f /srv/data", 1, "^$", "Input/output error")
 	c.Script(leader, "clreg del /cfs-lost/"+writer.String())
 	c.WaitOutput(leader, "ssi status", "Nothing is wrong")
+}
+
+// A node that is declared dead while it reaches the server keeps every write that has succeeded.
+func TestCutFromLeaderLosesNoWrite(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	leader := electClient(c)
+	writer := 5 - leader
+	c.StartJob(writer, "writer", `mkdir /srv/d; cd /srv/d; i=0
+until [ -e /run/stop ]; do i=$((i + 1)); if echo $i >$i; then echo $i >>/run/succeeded; fi; done 2>/dev/null
+cat * | sort >/run/stored; echo missing $(sort /run/succeeded | comm -23 - /run/stored) end`)
+	c.WaitOutput(writer, "head -1 /run/succeeded", "1")
+	testkit.Must(t, c.Cut(c.Context(), leader, writer, false))
+	c.WaitState(leader, writer, api.Down)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitState(leader, writer, api.Up)
+	c.Must(writer, "touch", "/run/stop")
+	if got := c.WaitJob(writer, "writer"); !strings.Contains(got, "missing end") {
+		t.Error(got)
+	}
 }
 
 // A process that migrates after one of its writes has failed gets the error from fsync and close, and no other does.
