@@ -51,12 +51,12 @@ func (g group) seize(eng *Engine) error {
 			if slices.Contains(m.lineage, int32(w.PID)) {
 				break
 			}
-			if err := g.ignoreExited(w, eng.flush(int32(w.PID))); err != nil {
+			if err := g.ignoreExited(eng, w, eng.flush(int32(w.PID))); err != nil {
 				return err
 			}
 			writers = writers[:len(writers)-1]
 		}
-		if err := g.ignoreExited(m, m.seize(eng)); err != nil {
+		if err := g.ignoreExited(eng, m, m.seize(eng)); err != nil {
 			return err
 		}
 		writers = append(writers, m)
@@ -64,9 +64,9 @@ func (g group) seize(eng *Engine) error {
 	return nil
 }
 
-// ignoreExited is like wrapError, but ignores the error if m is one of several processes and has exited.
-func (g group) ignoreExited(m *source, err error) error {
-	if err == nil || len(g) == 1 || !m.exited() {
+// ignoreExited is like wrapError, but ignores the error if m is one of several processes and is exiting.
+func (g group) ignoreExited(eng *Engine, m *source, err error) error {
+	if err == nil || len(g) == 1 || !m.exits(eng.ctx) {
 		return g.wrapError(m, err)
 	}
 	m.result.PID = 0

@@ -117,7 +117,7 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 				"it accepts no jobs: it is drained, unreachable or runs an earlier release (%v)", err)
 		}
 		m.begin(j.eng)
-		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !j.exits(m) {
+		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !m.exits(j.eng.ctx) {
 			return nil, fmt.Errorf("process %d: %w", m.PID, err)
 		}
 		added = append(added, m)
@@ -148,14 +148,15 @@ func (j *job) freeze(added group) error {
 		if m.files == nil { // it has exited
 			continue
 		}
-		if err := m.seize(j.eng); err != nil && !j.exits(m) {
+		if err := m.seize(j.eng); err != nil && !m.exits(j.eng.ctx) {
 			return fmt.Errorf("process %d: %w", m.PID, err)
 		}
 	}
 	return nil
 }
 
-func (j *job) exits(m *source) bool { return poll.Until(j.eng.ctx, exitTimeout, m.exited) }
+// exits is like exitsSoon, for the process of an order.
+func (m *source) exits(ctx context.Context) bool { return poll.Until(ctx, exitTimeout, m.exited) }
 
 func (m *source) exited() bool {
 	return protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) == protocol.CallerGone

@@ -116,7 +116,7 @@ func (g group) prepare(eng *Engine) error {
 		}
 	}
 	for _, m := range g {
-		if err := g.ignoreExited(m, m.prepare(eng)); err != nil {
+		if err := g.ignoreExited(eng, m, m.prepare(eng)); err != nil {
 			return err
 		}
 	}
