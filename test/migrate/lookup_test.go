@@ -46,31 +46,48 @@ D=$(mktemp -dp /srv) NODES='%s' PROBE='%s'
 	}
 }
 
-// TestProcDuringMigration: every node lists a migrating process, and a node that takes no part shows it under its own
-// name. On the others, a slow reader can be inside the kernel's directory at the commit; see decision 0132.
+// probeEachMigration is like whileMigrating, but restarts the probes for each migration. On the source, they start when
+// the process is frozen: an earlier reader gets the kernel's own files, which end at the commit (decision 0132).
+func probeEachMigration() string {
+	return fmt.Sprintf(`export P D PROBE; from=1; record=/run/ssi/transits/$P
+for round in $(seq %d); do for to in 2 3 1 3 2 1; do
+	rm -f $D/moved $D/started*; probes=
+	for n in $from $to 4; do
+		onnode $n setsid -w bash -c '[ $0 != $1 ] || while [ -e $2 ]; do :; done; : >$D/started$0
+			[ $0 != $1 ] || until [ -e $2 ] || [ -e $D/moved ]; do :; done
+			until eval "$PROBE" >/dev/null || { echo "on node $0, from $1"; exit; }; [ -e $D/moved ]; do :; done' \
+			$n $from $record & probes="$probes $!"
+	done
+	for n in $from $to 4; do until [ -e $D/started$n ]; do sleep 0.01; done; done
+	migrate $OPTION $to $P >/dev/null; : >$D/moved; wait $probes; from=$to
+done; done
+`, harness.Rounds(1, 10))
+}
+
+// TestProcDuringMigration: every node lists a migrating process, and shows it under its own name.
 func TestProcDuringMigration(t *testing.T) {
 	testkit.Rotate(t)
 	t.Parallel()
 	c := harness.StartOneRoot(t, 4)
+	run := func(name, nodes, probe, option, script string) {
+		c.Subtest(name+option, func(c *harness.Cluster) {
+			c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='%s' PROBE='%s' OPTION=%s
+setsid -f sh -c 'echo $$ >$0/pid; exec sleep 600' $D </dev/null >/dev/null 2>&1
+until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
+%s ssi kill $P; while [ -d /proc/$P ]; do sleep 0.01; done`, nodes, probe, option, script), "^$")
+		})
+	}
 	for _, option := range []string{"", "-j"} {
+		run("listing", "1 3 4", `[ $(ls /proc | grep -cx $P) = 1 ]`, option, whileMigrating())
 		for name, probe := range map[string]string{
-			"listing": `[ $(ls /proc | grep -cx $P) = 1 ]`,
 			"exists":  `[ -d /proc/$P ]`,
 			"comm":    `read name </proc/$P/comm && [ $name = sleep ]`,
 			"environ": `grep -qz ^PATH= /proc/$P/environ`,
 			"pgrep":   `[ "$(pgrep -xf "sleep 60[0]")" = $P ]`,
 			"ps":      `[ "$(ps -o comm= -p $P)" = sleep ]`,
 		} {
-			nodes := "4"
-			if name == "listing" {
-				nodes = "1 3 4"
-			}
-			c.Subtest(name+option, func(c *harness.Cluster) {
-				c.Expect(nil, harness.DialogPrelude+fmt.Sprintf(`D=$(mktemp -dp /srv) NODES='%s' PROBE='%s' OPTION=%s
-setsid -f sh -c 'echo $$ >$0/pid; exec sleep 600' $D </dev/null >/dev/null 2>&1
-until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
-%s ssi kill $P; while [ -d /proc/$P ]; do sleep 0.01; done`, nodes, probe, option, whileMigrating()), "^$")
-			})
+			run(name+" elsewhere", "4", probe, option, whileMigrating())
+			run(name, "", probe, option, probeEachMigration())
 		}
 	}
 }

@@ -80,14 +80,14 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 	t.foundHere(r, n, 0)
 }
 
-// lookupHere answers the name of a local process.
-func (t *tree) lookupHere(r *fuse.Request, pid id.PID) {
+// lookupHere answers the name of a local process. frozen tells that it is about to migrate.
+func (t *tree) lookupHere(r *fuse.Request, pid id.PID, frozen bool) {
 	if stops, locks := t.stopsOrLocks(r, r.Name); stops || locks {
 		t.walkers.wantDirectory()
 		t.foundHere(r, hereID(pid, 0, hereDir), 0)
 		return
 	}
-	if t.transits.get(pid).GetState() == Transit_FROZEN { // the kernel's directory is about to go
+	if frozen { // the kernel's directory is about to go
 		t.foundHere(r, hereID(pid, 0, hereDir), 0)
 		return
 	}

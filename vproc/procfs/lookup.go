@@ -306,10 +306,17 @@ func (t *tree) tellPID(r *fuse.Request, pid id.PID, n uint64) {
 		t.fail(r, unix.ENOENT)
 		return
 	}
+	state := t.transits.get(pid).GetState()
+	if n == localPID(pid) && state == Transit_LEFT {
+		if now, _ := t.process(pid); now != n { // the commit has overtaken this lookup
+			t.lookupPID(r, pid)
+			return
+		}
+	}
 	here := n == localPID(pid) || t.traces(r, pid)
 	t.told(pid, here)
 	if here {
-		t.lookupHere(r, pid)
+		t.lookupHere(r, pid, state == Transit_FROZEN)
 		return
 	}
 	t.found(r, n)
