@@ -74,7 +74,7 @@ func message(err error) string {
 	if f, ok := errors.AsType[*failed](err); ok {
 		err = f.err
 	}
-	if e, ok := err.(*errno.Error); ok { //nolint:errorlint // what wraps it has more to say
+	if e, ok := errors.AsType[*errno.Error](err); ok && e.Error() == err.Error() { // else its wrapper has more to say
 		short := *e
 		short.Op = ""
 		err = &short

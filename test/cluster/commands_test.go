@@ -163,8 +163,9 @@ func TestCommands(t *testing.T) {
 	for _, line := range []string{
 		"clreg put /x y", "clreg cas /x 0 y", "clreg del /x", "clreg lease grant 1h", "cluster token", "cluster revoke 2",
 		"cluster force --yes", "cluster rejoin", "clusternode_setstate 2 SHUTDOWN", "clusternode_shutdown -h now",
+		"ssi drain 2", "ssi undrain 2",
 	} {
-		check(c, harness.Nobody(), typed{line, 1, ``, `only root may do this\n$`})
+		check(c, harness.Nobody(), typed{line, 1, ``, `^[a-z_ ]+: (node 2: )?only root may do this\n$`})
 	}
 	for _, line := range []string{"ssi kill -0 $(cat /run/sleeper)", "ssi kill --node 2 1"} {
 		check(c, harness.Nobody(), typed{line, 1, ``, `Operation not permitted\n$`})
