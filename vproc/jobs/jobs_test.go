@@ -97,3 +97,24 @@ func TestReadTempFiles(t *testing.T) {
 		t.Errorf("the files are %v, want two directories and a file that was read at %v", files, read)
 	}
 }
+
+// TestTooManyTempFiles: the list stays short, and what it omits counts as used.
+func TestTooManyTempFiles(t *testing.T) {
+	top := t.TempDir()
+	for i := range 20 {
+		testkit.WriteFile(t, fmt.Sprintf("%s/a/%02d", top, i), "", 0o600)
+		testkit.WriteFile(t, fmt.Sprintf("%s/b/%02d", top, i), "", 0o600)
+	}
+	testkit.WriteFile(t, top+"/c", "", 0o600)
+	testkit.WriteFile(t, top+"/d", "", 0o600)
+	began := time.Now()
+	files, err := readTempFiles(3, []string{top})
+	testkit.Must(t, err)
+	var got []string
+	for _, f := range files {
+		got = append(got, fmt.Sprint(f.Path[len(top):], " ", !f.Used.Before(began)))
+	}
+	if want := "[/a false /a/00 false /a/01 false /a/02 true /b true /c false /d false]"; fmt.Sprint(got) != want {
+		t.Errorf("the files and their recent use are %v, want %v", got, want)
+	}
+}

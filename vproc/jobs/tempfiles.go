@@ -25,8 +25,11 @@ type TempFile struct {
 }
 
 // ReadTempFiles lists the trees of some directories. It omits other file systems, the entries of systemd and X11, and
-// sockets, which a migration checks itself. A directory that is beyond maxTempFiles counts as just used.
-func ReadTempFiles(dirs ...string) (files []TempFile, err error) {
+// sockets, which a migration checks itself. Beyond maxTempFiles, one entry that counts as just used stands for the rest
+// of each directory below the top level.
+func ReadTempFiles(dirs ...string) ([]TempFile, error) { return readTempFiles(maxTempFiles, dirs) }
+
+func readTempFiles(limit int, dirs []string) (files []TempFile, err error) {
 	for _, top := range dirs {
 		var root unix.Stat_t
 		if err := unix.Stat(top, &root); errors.Is(err, fs.ErrNotExist) {
@@ -43,7 +46,7 @@ func ReadTempFiles(dirs ...string) (files []TempFile, err error) {
 			case strings.HasPrefix(e.Name(), "systemd-private-"), strings.HasSuffix(e.Name(), "-unix"),
 				unix.Lstat(path, &st) != nil, st.Mode&unix.S_IFMT == unix.S_IFSOCK, e.IsDir() && st.Dev != root.Dev:
 				return skip(e)
-			case e.IsDir() && len(files) >= maxTempFiles:
+			case len(files) >= limit && (e.IsDir() || filepath.Dir(path) != filepath.Clean(top)):
 				files = append(files, TempFile{path, st.Uid, time.Now()})
 				return fs.SkipDir
 			}
