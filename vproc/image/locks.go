@@ -27,9 +27,13 @@ func (s *Snapshot) takeAlong(f *openFile) error {
 	if pid := s.others.sharer(f); pid != 0 {
 		return fmt.Errorf("and process %d shares the open file", pid)
 	}
-	if !s.cfs[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Kind != "file" || f.Passed ||
-		s.Inodes[f.Inode-1].Unlinked {
-		return errors.New("which another process could acquire during the migration")
+	switch {
+	case !s.cfs[f.stat.Dev] || f.Passed:
+		return errors.New("and only locks on CFS can migrate")
+	case f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Kind != "file":
+		return errors.New("and only locks on regular files can migrate")
+	case s.Inodes[f.Inode-1].Unlinked:
+		return errors.New("and locks on unlinked files cannot migrate")
 	}
 	fd, err := s.copyOf(f)
 	var held []sys.CFSHeld
