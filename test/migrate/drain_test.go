@@ -98,6 +98,7 @@ func TestScheduledShutdownDrainsAgain(t *testing.T) {
 		c.Script(1, "clusternode_shutdown -r -N "+n.String()+" --drain +1")
 		c.Script(n, "cd /; setsid -f "+job+" </dev/null >/dev/null 2>&1")
 	}
+	c.KillNodeDaemon(2)
 	waitRebooted(c, 2)
 	c.WaitOutput(1, "cluster history", `the shutdown was cancelled: Job `)
 	c.WaitMatch(1, "clusternode_getstate 3; pgrep -xfc 'sleep 9876[23]'", "^UP\n2\n$")

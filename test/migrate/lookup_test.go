@@ -2,8 +2,10 @@ package migrate_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
+	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
@@ -88,6 +90,34 @@ until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
 		} {
 			run(name+" elsewhere", "4", probe, option, whileMigrating())
 			run(name, "", probe, option, probeEachMigration())
+		}
+	}
+}
+
+// TestProcAfterCrash: the record of a frozen process does not outlast a daemon's crash.
+func TestProcAfterCrash(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3)
+	for _, role := range []string{"node", "rexecd", "mount"} {
+		for _, victim := range []id.Node{1, 2} {
+			c.Subtest(fmt.Sprint(role, victim), func(c *harness.Cluster) {
+				pid := strings.TrimSpace(c.Script(1, `D=$(mktemp -dp /srv)
+setsid -f sh -c 'echo $$ >$1/pid; exec python3 -c "$0" $1 200000000' '`+
+					strings.Replace(countSignals, "os.setsid()\n", "", 1)+`' $D </dev/null >/dev/null 2>&1
+until [ -e $D/ready ]; do sleep 0.01; done; cat $D/pid`))
+				c.StartJob(1, "migration", "migrate --memory full 2 "+pid+" || true")
+				c.Must(1, "sh", "-c", `until [ -e /run/ssi/transits/$0 ]; do :; done`, pid)
+				c.KillDaemon(victim, role)
+				c.WaitJob(1, "migration")
+				for n := id.Node(1); n <= 3; n++ {
+					c.WaitMatch(n, "onnode "+n.String()+" ps -o stat=,comm= -p "+pid, `^S\S* +python3\n$`)
+				}
+				c.Script(3, "ssi kill -KILL "+pid)
+				for n := id.Node(1); n <= 3; n++ {
+					c.WaitMatch(n, "onnode "+n.String()+" ls /proc | grep -cx "+pid+" || true", "^0\n$")
+				}
+			})
 		}
 	}
 }
