@@ -16,7 +16,7 @@ import (
 // The intervals at which a valid and an expired lease are read again.
 const validPoll, expiredPoll = 250 * time.Millisecond, 20 * time.Millisecond
 
-// endingShare is the inverse of the part of a lease in which it is ending. A change of leader takes less than the rest.
+// A lease is ending in its last 1/endingShare. A change of leader usually takes less than the rest.
 const endingShare = 3
 
 // Keys of the state table (savedstate.go). Earlier releases ignore them.

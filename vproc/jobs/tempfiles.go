@@ -25,8 +25,8 @@ type TempFile struct {
 }
 
 // ReadTempFiles lists the trees of some directories. It omits other file systems, the entries of systemd and X11, and
-// sockets, which a migration checks itself. Beyond maxTempFiles, one entry that counts as just used stands for the rest
-// of each directory below the top level.
+// sockets, which a migration checks itself. Beyond maxTempFiles, one entry that counts as just used stands for the
+// rest of each directory below the top level.
 func ReadTempFiles(dirs ...string) ([]TempFile, error) { return readTempFiles(maxTempFiles, dirs) }
 
 func readTempFiles(limit int, dirs []string) (files []TempFile, err error) {
