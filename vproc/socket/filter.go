@@ -14,6 +14,9 @@ import (
 
 // A socket has one filter. Deafen and TurnAway put their instructions, followed by a marker, before the program's own.
 // The socket thus keeps the program's filter, even if the daemon crashes.
+//
+// Unanswered keepalives would end a connection that drops all packets. Deafen therefore clears SO_KEEPALIVE, and
+// records that in its instructions.
 
 const instructionSize = 8
 
@@ -42,6 +45,26 @@ func encode(program ...unix.SockFilter) (filter []byte) {
 }
 
 func dropAll() []byte { return encode(unix.SockFilter{Code: unix.BPF_RET}) }
+
+// keepaliveOff is dropAll for a connection whose SO_KEEPALIVE has been cleared.
+func keepaliveOff() []byte {
+	return append(encode(unix.SockFilter{Code: unix.BPF_LD | unix.BPF_IMM, K: 0x7373696b}), dropAll()...)
+}
+
+// isKeepaliveOff reports whether Deafen has cleared the SO_KEEPALIVE of a socket.
+func isKeepaliveOff(fd int) bool {
+	filter, _ := readFilter(fd) // else it is the program's
+	return bytes.HasPrefix(filter, keepaliveOff())
+}
+
+// sendsKeepalives reports whether a socket is a TCP connection with SO_KEEPALIVE.
+func sendsKeepalives(fd int) bool {
+	if on, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE); on == 0 {
+		return false
+	}
+	info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)
+	return err == nil && info.State != unix.BPF_TCP_LISTEN && info.State != unix.BPF_TCP_CLOSE
+}
 
 func acceptAll() []byte { return encode(unix.SockFilter{Code: unix.BPF_RET, K: ^uint32(0)}) }
 
@@ -78,10 +101,11 @@ func readFilter(fd int) ([]byte, error) {
 
 // withoutPrefix removes what Deafen or TurnAway has added to a filter.
 func withoutPrefix(filter []byte) []byte {
-	if len(filter) == 0 || bytes.Equal(filter, dropAll()) || bytes.Equal(filter, append(dropSyn(), acceptAll()...)) {
+	if len(filter) == 0 || bytes.Equal(filter, dropAll()) || bytes.Equal(filter, keepaliveOff()) ||
+		bytes.Equal(filter, append(dropSyn(), acceptAll()...)) {
 		return nil
 	}
-	for _, prefix := range [][]byte{dropAll(), dropSyn()} {
+	for _, prefix := range [][]byte{dropAll(), dropSyn(), keepaliveOff()} {
 		if own, found := bytes.CutPrefix(filter, append(prefix, marker()...)); found {
 			return own
 		}
@@ -95,7 +119,7 @@ func programFilter(fd int, tcp bool) ([]byte, error) {
 	switch {
 	case err != nil || !tcp || len(filter) == 0:
 		return filter, err
-	case bytes.Equal(filter, dropAll()): // Hear would remove it
+	case bytes.Equal(filter, dropAll()), bytes.Equal(filter, keepaliveOff()): // Hear would remove it
 		return nil, errors.New("the socket has a filter that drops all packets")
 	}
 	return withoutPrefix(filter), nil
@@ -113,7 +137,15 @@ func prefixFilter(fd int, prefix, bare []byte) error {
 }
 
 // Deafen has a socket drop all packets without an answer. It keeps its port, and the kernel resets nothing.
-func Deafen(fd int) error { return prefixFilter(fd, dropAll(), dropAll()) }
+func Deafen(fd int) error {
+	if !sendsKeepalives(fd) && !isKeepaliveOff(fd) {
+		return prefixFilter(fd, dropAll(), dropAll())
+	}
+	if err := prefixFilter(fd, keepaliveOff(), keepaliveOff()); err != nil {
+		return err
+	}
+	return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0)
+}
 
 // TurnAway has a listener take no new connections; those that have begun are completed, and inherit the filter.
 func TurnAway(fd int) error { return prefixFilter(fd, dropSyn(), append(dropSyn(), acceptAll()...)) }
@@ -121,6 +153,9 @@ func TurnAway(fd int) error { return prefixFilter(fd, dropSyn(), append(dropSyn(
 // Hear undoes Deafen and TurnAway on a TCP socket.
 func Hear(fd int) {
 	filter, _ := readFilter(fd) // else it is the program's
+	if bytes.HasPrefix(filter, keepaliveOff()) {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1) // any socket has it
+	}
 	switch own := withoutPrefix(filter); len(own) {
 	case len(filter):
 	case 0:

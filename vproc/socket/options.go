@@ -51,6 +51,9 @@ func optionsOf(fd, family int, c class) (all []*Option, err error) {
 		if g.refusal != "" {
 			return nil, errors.New("the socket " + g.refusal)
 		}
+		if c == classConnection && o.is(unix.SOL_SOCKET, unix.SO_KEEPALIVE) && isKeepaliveOff(fd) {
+			binary.NativeEndian.PutUint32(o.Value, 1)
+		}
 		all = append(all, o)
 	}
 	return all, nil

@@ -292,6 +292,9 @@ func (c *Connection) make(fd int, local, remote netip.AddrPort) error {
 	}
 	r.set(unix.TCP_NOTSENT_LOWAT, int32(2*maxQueue))
 	r.connect(local, remote, c.ReceivedAt, c.WrittenAt)
+	if sendsKeepalives(fd) { // it was no connection at first
+		r.do("SO_ATTACH_FILTER", func() error { return Deafen(fd) })
+	}
 	r.set(unix.TCP_REPAIR_OPTIONS, c.Agreed)
 	if c.Timestamp != nil {
 		r.set(unix.TCP_TIMESTAMP, c.timestamp())
