@@ -6,8 +6,8 @@
 // ping, netlink and packet sockets (LowLevel).
 //
 // Describe makes no change visible to the program or its peer. However, it requires a connection that drops incoming
-// packets (Deafen), and leaves the connection with a zero send window. State.Make creates a socket that sends nothing
-// until State.Start.
+// packets (Deafen), and leaves it with a zero send window, answering only keepalives. State.Make creates a socket that
+// sends nothing until State.Start.
 //
 // The package has no goroutines or locks. It must never let the old socket acknowledge data that the new socket does
 // not have.

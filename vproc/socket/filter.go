@@ -20,6 +20,12 @@ import (
 
 const instructionSize = 8
 
+// The offsets and flags of a TCP header.
+const (
+	sequenceAt, flagsAt                = 4, 13
+	flagFIN, flagSYN, flagRST, flagACK = 0x01, 0x02, 0x04, 0x10
+)
+
 // Attach gives a socket a filter: SO_ATTACH_FILTER of socket(7).
 func Attach(fd int, program ...unix.SockFilter) error {
 	return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
@@ -70,12 +76,33 @@ func acceptAll() []byte { return encode(unix.SockFilter{Code: unix.BPF_RET, K: ^
 
 // dropSyn drops what opens a connection, and otherwise continues with the next instruction.
 func dropSyn() []byte {
-	const flagsAt, syn, ack = 13, 0x02, 0x10
 	return encode(
 		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsAt},
-		unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND, K: syn | ack},
-		unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: syn, Jf: 1},
+		unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND, K: flagSYN | flagACK},
+		unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: flagSYN, Jf: 1},
 		unix.SockFilter{Code: unix.BPF_RET})
+}
+
+// acceptProbes accepts the keepalives and window probes for a connection that expects the sequence number next, and
+// otherwise continues with the next instruction. It keeps only their header: some systems send one old byte in them.
+func acceptProbes(next uint32) []byte {
+	return encode(
+		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_IMM, K: 0x73736970}, // for readFilter
+		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: sequenceAt},
+		unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: next - 1, Jf: 3},
+		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flagsAt},
+		unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JSET, K: flagFIN | flagSYN | flagRST, Jt: 1},
+		unix.SockFilter{Code: unix.BPF_RET, K: 1})
+}
+
+// answerProbes makes an exception to Deafen, so that the peer does not time out. The connection must have acknowledged
+// next. The kernel then answers a probe and discards it unprocessed (tcp_validate_incoming in net/ipv4/tcp_input.c).
+func answerProbes(fd int, next uint32) error {
+	filter, err := readFilter(fd)
+	if err != nil || !bytes.HasPrefix(filter, dropAll()) && !bytes.HasPrefix(filter, keepaliveOff()) {
+		return err
+	}
+	return attachEncoded(fd, append(acceptProbes(next), filter...))
 }
 
 // marker leaves the accumulator at 0, as a filter expects.
@@ -84,8 +111,17 @@ func marker() []byte {
 		unix.SockFilter{Code: unix.BPF_LD | unix.BPF_IMM})
 }
 
-// readFilter returns the encoded instructions of a socket's filter, if it has one.
+// readFilter is rawFilter without the instructions of answerProbes.
 func readFilter(fd int) ([]byte, error) {
+	filter, err := rawFilter(fd)
+	if probes := acceptProbes(0); len(filter) > len(probes) && bytes.HasPrefix(filter, probes[:instructionSize]) {
+		filter = filter[len(probes):]
+	}
+	return filter, err
+}
+
+// rawFilter returns the encoded instructions of a socket's filter, if it has one.
+func rawFilter(fd int) ([]byte, error) {
 	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, nil)
 	filter := make([]byte, n*instructionSize)
 	if n > 0 {

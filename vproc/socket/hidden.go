@@ -89,7 +89,7 @@ func hasExtraMemory(fd int) (bool, error) {
 	if used == 0 {
 		return false, nil
 	}
-	filter, err := readFilter(fd)
+	filter, err := rawFilter(fd)
 	if err != nil || len(filter) == 0 {
 		return true, err
 	}

@@ -34,6 +34,13 @@ func (w window) legal(next uint32) window {
 	return w
 }
 
+// shut returns a window that lets nothing be sent, and counts everything before next as acknowledged.
+func (w window) shut(next uint32) window {
+	w = w.legal(next)
+	w.Send, w.Receive, w.ToldAt = 0, uint32(max(int32(w.ToldAt+w.Receive-next), 0)), next
+	return w.legal(next)
+}
+
 // repair is a socket in repair mode. After an error its methods do nothing.
 type repair struct {
 	fd  int
@@ -187,9 +194,7 @@ func (s *State) Describe(fd int) error {
 	var was, now window
 	r.get(unix.TCP_REPAIR_WINDOW, &was)
 	_, next := r.peek(receiveQueue, 0)
-	shut := was.legal(next)
-	shut.Send = 0
-	r.set(unix.TCP_REPAIR_WINDOW, shut)
+	r.set(unix.TCP_REPAIR_WINDOW, was.shut(next))
 	var info unix.TCPInfo
 	var raw [8]byte // the scales of the windows are bit fields
 	r.do("TCP_INFO", func() error {
@@ -210,6 +215,7 @@ func (s *State) Describe(fd int) error {
 		(again != next || now.Send != 0 || info.State == unix.BPF_TCP_CLOSE || events&unix.POLLPRI != 0) {
 		return fmt.Errorf("a packet was in transit, or the socket has urgent data; %w", ErrBusy)
 	}
+	r.do("SO_ATTACH_FILTER", func() error { return answerProbes(fd, next) })
 	return r.err
 }
 
