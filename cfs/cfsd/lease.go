@@ -31,6 +31,7 @@ const (
 type Lease struct {
 	Incarnation id.Incarnation
 	Until       time.Duration // a sys.Boottime
+	Length      time.Duration // from a renewal to Until
 }
 
 // Renew publishes the lease to the clients. If the node has none yet, it keeps the lease for the first.
@@ -92,7 +93,7 @@ func (d *daemon) readLease() client.Lease {
 	if err != nil || d.wake.Set(max(l.Until, now+minWakeTime)) != nil {
 		return client.Lease{Incarnation: math.MaxUint64} // expired
 	}
-	return client.Lease{Incarnation: uint64(l.Incarnation), Left: l.Until - now}
+	return client.Lease{Incarnation: uint64(l.Incarnation), Left: l.Until - now, Length: l.Length}
 }
 
 func (d *daemon) publishHolders(list holder.List) {

@@ -18,13 +18,20 @@ func (s spec) leaseFile(node int) string { return s.dir(node) + ".lease" }
 // a second that is always renewed.
 func (c *Cluster) Lease(node int, incarnation uint64, d time.Duration) {
 	c.t.Helper()
-	must(c.t, whole.Write(c.spec.leaseFile(node), 0o644, fmt.Append(nil, incarnation, int64(sys.Boottime()+d))))
+	c.SetLease(node, client.Lease{Incarnation: incarnation, Left: d, Length: d})
+}
+
+// SetLease is like Lease, for a lease that may have begun earlier.
+func (c *Cluster) SetLease(node int, l client.Lease) {
+	c.t.Helper()
+	text := fmt.Append(nil, l.Incarnation, int64(sys.Boottime()+l.Left), int64(l.Length))
+	must(c.t, whole.Write(c.spec.leaseFile(node), 0o644, text))
 }
 
 func (d *daemon) readLease() (l client.Lease) {
 	text, _ := os.ReadFile(d.leaseFile(d.Node))
-	if _, err := fmt.Sscan(string(text), &l.Incarnation, &l.Left); err != nil {
-		return client.Lease{Incarnation: 1, Left: time.Second}
+	if _, err := fmt.Sscan(string(text), &l.Incarnation, &l.Left, &l.Length); err != nil {
+		return client.Lease{Incarnation: 1, Left: time.Second, Length: time.Second}
 	}
 	l.Left -= sys.Boottime()
 	return l

@@ -388,3 +388,13 @@ func TestEndingLeaseSendsChanges(t *testing.T) {
 		})
 	}
 }
+
+// A daemon that restarts in the last third of the lease buffers no write either.
+func TestRestartInEndingLease(t *testing.T) {
+	c := Start(t, Options{})
+	c.SetLease(1, client.Lease{Incarnation: 1, Left: 10 * time.Minute, Length: time.Hour})
+	c.Do(Kill(1), Run(1))
+	p := interpret(t, c, c.Dir(1), itself)
+	p.must("f := open('log', O_WRONLY | O_CREAT), write(f, b'x')")
+	wantContent(t, c.Export+"/log", "x")
+}

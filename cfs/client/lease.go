@@ -35,6 +35,8 @@ type Lease struct {
 	Incarnation uint64
 	// Left is the remaining time. The lease has expired unless it is positive.
 	Left time.Duration
+	// Length is the time from a renewal until the expiry.
+	Length time.Duration
 }
 
 // leaseState is what a client knows about its lease, and about the locks that depend on it.
@@ -43,7 +45,7 @@ type leaseState struct {
 	readLease   func() Lease // nil before Join
 	incarnation uint64
 	leaseEnd    time.Time     // zero: never
-	leaseLength time.Duration // the longest Lease.Left so far
+	leaseLength time.Duration // Lease.Length
 	leaseEnding bool          // see noteLeaseEnding
 	suspended   bool          // the lease has lapsed, and no server has confirmed the session since
 
@@ -143,7 +145,7 @@ func (c *Client) noteLeaseEnding() {
 func (c *Client) renewLease() {
 	now, before, wasExpired := time.Now(), c.incarnation, c.leaseLeft() == 0
 	lease := c.readLease()
-	c.incarnation, c.leaseEnd, c.leaseLength = lease.Incarnation, now.Add(lease.Left), max(c.leaseLength, lease.Left)
+	c.incarnation, c.leaseEnd, c.leaseLength = lease.Incarnation, now.Add(lease.Left), lease.Length
 	switch {
 	case lease.Incarnation == 0:
 		c.leaseEnd = time.Time{}

@@ -82,7 +82,8 @@ func (l *Leases) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		until, renewed := l.cluster.Lease().Get()
 		if until > sys.Boottime() {
-			if err := l.daemon.Renew(cfsd.Lease{Incarnation: l.cluster.Incarnation(), Until: until}); err != nil {
+			lease := cfsd.Lease{Incarnation: l.cluster.Incarnation(), Until: until, Length: l.cluster.NodeLease()}
+			if err := l.daemon.Renew(lease); err != nil {
 				l.log.Warn("cannot pass the lease to CFS", "op", "cfs", "err", err)
 			}
 		}
