@@ -20,7 +20,6 @@ import (
 	"ssi/vproc/checkpoint"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
-	"ssi/vproc/internal/poll"
 	"ssi/vproc/postcopy"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/socket"
@@ -111,7 +110,8 @@ func (s *saver) freeze() ([]*image.Child, error) {
 				continue
 			}
 			tried++
-			if err := s.seize(c.Pid); err != nil && (c.Pid == int32(s.Save.PID) || !s.exits(c.Pid)) {
+			pid := id.PID(c.Pid)
+			if err := s.seize(c.Pid); err != nil && (pid == s.Save.PID || !exitsSoon(s.eng.ctx, pid)) {
 				return nil, s.wrapError(c.Pid, err)
 			}
 		}
@@ -188,14 +188,6 @@ func (s *saver) seize(pid int32) error {
 		s.frozen[pid] = p
 	}
 	return err
-}
-
-func (s *saver) exits(pid int32) bool {
-	return poll.Until(s.eng.ctx, exitTimeout, func() bool {
-		_, exists := proc.RelativesOf(pid)
-		_, exited := proc.Zombie(pid)
-		return !exists || exited
-	})
 }
 
 func (s *saver) wrapError(pid int32, err error) error {

@@ -149,15 +149,6 @@ func (co *Coordinator) MigrateTogether(ctx context.Context, by api.Peer, in api.
 	return all, nil
 }
 
-// exitsSoon reports whether a process has exited within exitTimeout. An exiting process loses its memory and
-// namespaces, and so fails the checks, before it is a zombie.
-func exitsSoon(ctx context.Context, pid id.PID) bool {
-	return poll.Until(ctx, exitTimeout, func() bool {
-		own, exists := proc.RelativesOf(int32(taskOf(pid)))
-		return !exists || own.State == 'Z'
-	})
-}
-
 func (co *Coordinator) isAdopted(pid id.PID) bool { return co.c.Adopted != nil && co.c.Adopted(pid) }
 
 // migrate migrates a local process. On error the process is unchanged.

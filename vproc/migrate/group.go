@@ -66,7 +66,7 @@ func (g group) seize(eng *Engine) error {
 
 // ignoreExited is like wrapError, but ignores the error if m is one of several processes and is exiting.
 func (g group) ignoreExited(eng *Engine, m *source, err error) error {
-	if err == nil || len(g) == 1 || !m.exits(eng.ctx) {
+	if err == nil || len(g) == 1 || !exitsSoon(eng.ctx, m.PID) {
 		return g.wrapError(m, err)
 	}
 	m.result.PID = 0

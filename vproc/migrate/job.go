@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -117,7 +118,7 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 				"it accepts no jobs: it is drained, unreachable or runs an earlier release (%v)", err)
 		}
 		m.begin(j.eng)
-		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !m.exits(j.eng.ctx) {
+		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !exitsSoon(j.eng.ctx, m.PID) {
 			return nil, fmt.Errorf("process %d: %w", m.PID, err)
 		}
 		added = append(added, m)
@@ -148,15 +149,22 @@ func (j *job) freeze(added group) error {
 		if m.files == nil { // it has exited
 			continue
 		}
-		if err := m.seize(j.eng); err != nil && !m.exits(j.eng.ctx) {
+		if err := m.seize(j.eng); err != nil && !exitsSoon(j.eng.ctx, m.PID) {
 			return fmt.Errorf("process %d: %w", m.PID, err)
 		}
 	}
 	return nil
 }
 
-// exits is like exitsSoon, for the process of an order.
-func (m *source) exits(ctx context.Context) bool { return poll.Until(ctx, exitTimeout, m.exited) }
+// exitsSoon reports whether a process has exited within exitTimeout. An exiting process loses its memory and
+// namespaces, and so fails the checks, before it is a zombie.
+func exitsSoon(ctx context.Context, pid id.PID) bool {
+	return poll.Until(ctx, exitTimeout, func() bool {
+		_, exists := proc.RelativesOf(int32(pid))
+		_, exited := proc.Zombie(int32(pid))
+		return !exists || exited
+	})
+}
 
 func (m *source) exited() bool {
 	return protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) == protocol.CallerGone
