@@ -136,7 +136,7 @@ func restart(ctx context.Context, env *Env, path string) (wait func() error, err
 			return restartJob(ctx, env, req, in.Unread())
 		}
 	}
-	return func() error { return awaitRestarted(pid) }, image.Restart(ctx, in, [3]int{0, 1, 2})
+	return func() error { return awaitRestarted(pid) }, image.Restart(ctx, in, [3]int{0, 1, 2}, restartWarner(env))
 }
 
 // awaitRestarted waits for a child, and passes on what asks this process to end. The keys of the terminal reach both.

@@ -57,7 +57,7 @@ func restartJob(ctx context.Context, env *Env, req api.RestartJob, file io.Reade
 	}
 	client, started := checkpoint.NewClient(conn), make(chan checkpoint.Running, 1)
 	stop := forwardToJob(client, started) // now, because the job runs before Restart returns
-	job, err := client.Restart(file, [3]int{0, 1, 2})
+	job, err := client.Restart(file, [3]int{0, 1, 2}, restartWarner(env))
 	if started <- job; err != nil {
 		stop()
 		_ = conn.Close()
@@ -76,6 +76,10 @@ func restartJob(ctx context.Context, env *Env, req api.RestartJob, file io.Reade
 		}
 		return nil
 	}, nil
+}
+
+func restartWarner(env *Env) func(string) {
+	return func(text string) { fmt.Fprintf(env.Stderr, "restart: warning: %s\n", text) }
 }
 
 // forwardToJob passes signals on until stop is called. The job is in another session, so those of the terminal reach

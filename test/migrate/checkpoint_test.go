@@ -73,6 +73,12 @@ run ssi restart img; ask b; grep -c "POSIX.* $(pgrep -P $pid) " /proc/locks; end
 	c.Expect(nil, checkpointPrelude+`run sh -c 'exec 5>out; echo first >&5; read x; echo ready; read x; echo second >&5'
 pid=$P; ask; save; : >out; ssi restart img 2>&1; echo first >out; echo | ssi restart img; cat out`,
 		"^ready\nrestart: .*/out has shrunk from 6 to 0 bytes.*\nfirst\nsecond\n$")
+	// Output that is appended again, by a job and by a single process.
+	for _, program := range []string{"sh -c 'exec 5>>log; cat; :'", "sh -c 'exec 5>>log; exec cat'"} {
+		c.Expect(nil, checkpointPrelude+"run "+program+`; pid=$P; ask a; save
+ssi restart img </dev/null 2>&1; echo more >>log; ssi restart img </dev/null 2>&1`,
+			"^a\nrestart: warning: .*/log has grown from 0 to 5 bytes since the checkpoint; .*\n$")
+	}
 	refusedRestarts(c)
 	refusedCheckpoints(c)
 	restartOnTerminal(c)

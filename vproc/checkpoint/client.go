@@ -26,13 +26,14 @@ import (
 // After FrameAbandoned, the job continues.
 //
 // To restart one, the command sends a byte with its standard streams, and then the file without frames. rexecd sends
-// FrameRunning, and later FrameExited or FrameLeft.
+// any number of FrameWarning, FrameRunning, and later FrameExited or FrameLeft.
 const (
 	FrameData      = protocol.KindStdout
 	FrameComplete  = protocol.KindStdinEOF
 	FrameStored    = protocol.KindContinue
 	FrameAbandoned = protocol.KindError
 	FrameDone      = protocol.KindContinued
+	FrameWarning   = protocol.KindStderr // a line of text
 	FrameRunning   = protocol.KindPlaced // a Running
 	FrameExited    = protocol.KindExit   // the wait status of the main process (4 bytes)
 	FrameLeft      = protocol.KindGone   // the job has migrated
@@ -110,8 +111,8 @@ func (c *Client) Finish() {
 	})
 }
 
-// Restart restarts an image with these standard streams.
-func (c *Client) Restart(file io.Reader, streams [3]int) (job Running, err error) {
+// Restart restarts an image with these standard streams, and calls warn with each warning.
+func (c *Client) Restart(file io.Reader, streams [3]int, warn func(string)) (job Running, err error) {
 	conn, ok := c.conn.(interface {
 		WriteMsgUnix(b, oob []byte, addr *net.UnixAddr) (n, oobn int, err error)
 	})
@@ -130,7 +131,10 @@ func (c *Client) Restart(file io.Reader, streams [3]int) (job Running, err error
 		}
 		protocol.CloseWrite(c.conn) // rexecd reports a truncation
 	})
-	_, data, err := c.next(FrameRunning)
+	k, data, err := c.next(FrameWarning, FrameRunning)
+	for ; k == FrameWarning; k, data, err = c.next(FrameWarning, FrameRunning) {
+		warn(string(data))
+	}
 	protocol.CloseWrite(c.conn) // ends the sender
 	if sender.Wait(); err != nil && unreadable != nil {
 		return job, unreadable

@@ -83,8 +83,8 @@ func (s *Snapshot) Save(to io.Writer) error {
 }
 
 // Restart makes the process of a stream a child of the calling thread, with these standard streams. The caller waits
-// for it.
-func Restart(ctx context.Context, in *Reader, streams [3]int) error {
+// for it. warn is Restorer.Warn.
+func Restart(ctx context.Context, in *Reader, streams [3]int, warn func(string)) error {
 	program, path, err := IdleProgram("ssi-idle")
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 		if err != nil {
 			return err
 		}
-		if err := restore(ctx, p, in); err != nil {
+		if err := restore(ctx, p, in, warn); err != nil {
 			p.Kill()
 			return err
 		}
@@ -116,7 +116,7 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 	return err
 }
 
-func restore(ctx context.Context, p *inject.Process, in *Reader) error {
+func restore(ctx context.Context, p *inject.Process, in *Reader, warn func(string)) error {
 	h, err := NewHost()
 	if err != nil {
 		return err
@@ -126,5 +126,6 @@ func restore(ctx context.Context, p *inject.Process, in *Reader) error {
 		return err
 	}
 	defer r.Close()
+	r.Warn = warn
 	return r.Restore(p)
 }

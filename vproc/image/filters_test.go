@@ -63,7 +63,7 @@ func TestFiltersAreRestored(t *testing.T) {
 	}
 	head, err := ReadHead(&image)
 	testkit.Must(t, err)
-	testkit.Must(t, Restart(t.Context(), head, [3]int{int(in.Fd()), int(out.Fd()), int(out.Fd())}))
+	testkit.Must(t, Restart(t.Context(), head, [3]int{int(in.Fd()), int(out.Fd()), int(out.Fd())}, nil))
 	hear(errors)
 	_ = ask.Close()
 	var ws unix.WaitStatus

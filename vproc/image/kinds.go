@@ -147,7 +147,7 @@ func reopenFile(r *Restorer, f *File) (int, error) {
 	}
 	fd, err := r.reopenToUse(f.Inode, int(f.Flags))
 	if err == nil {
-		err = r.checkTruncated(f, fd)
+		err = r.checkSize(f, fd)
 	}
 	if err == nil && f.Offset != 0 {
 		_, err = unix.Seek(fd, f.Offset, io.SeekStart)
@@ -155,18 +155,23 @@ func reopenFile(r *Restorer, f *File) (int, error) {
 	return fd, err
 }
 
-// checkTruncated fails if a restarted process would write beyond the end of a file that has shrunk since the
-// checkpoint. Its earlier output would read as zeros.
-func (r *Restorer) checkTruncated(f *File, fd int) error {
+// checkSize fails if a restarted process would write beyond the end of a file that has shrunk since the checkpoint.
+// Its earlier output would read as zeros. It warns if the process appends to a file that has grown.
+func (r *Restorer) checkSize(f *File, fd int) error {
 	in := r.Inodes[f.Inode-1]
-	if r.move != nil || r.repeats || !in.regular() || in.Unlinked || f.Flags&unix.O_ACCMODE == unix.O_RDONLY ||
-		f.Flags&unix.O_APPEND != 0 {
+	if r.move != nil || r.repeats || !in.regular() || in.Unlinked || f.Flags&unix.O_ACCMODE == unix.O_RDONLY {
 		return nil
 	}
 	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Size >= min(f.Offset, in.Size) {
+	switch err, appends := unix.Fstat(fd, &st), f.Flags&unix.O_APPEND != 0; {
+	case err != nil:
 		return err
+	case !appends && st.Size < min(f.Offset, in.Size):
+		return fmt.Errorf("%s has shrunk from %d to %d bytes since the checkpoint; restore its content", in.Path,
+			in.Size, st.Size)
+	case appends && st.Size > in.Size && r.Warn != nil:
+		r.Warn(fmt.Sprintf("%s has grown from %d to %d bytes since the checkpoint; the job may append the same "+
+			"output again", in.Path, in.Size, st.Size))
 	}
-	return fmt.Errorf("%s has shrunk from %d to %d bytes since the checkpoint; restore its content", in.Path, in.Size,
-		st.Size)
+	return nil
 }

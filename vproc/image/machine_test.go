@@ -108,7 +108,7 @@ func restartVector(t *testing.T, from io.Reader) (status unix.WaitStatus, err er
 	in, err := os.Open(testkit.WriteFile(t, t.TempDir()+"/in", "x", 0o600))
 	testkit.Must(t, err)
 	defer in.Close()
-	if err = Restart(t.Context(), image, [3]int{int(in.Fd()), 1, 2}); err == nil {
+	if err = Restart(t.Context(), image, [3]int{int(in.Fd()), 1, 2}, nil); err == nil {
 		_, err = unix.Wait4(image.Process.PID(), &status, 0, nil)
 	}
 	return status, err

@@ -32,7 +32,7 @@ func TestReleasedImage(t *testing.T) {
 	dir := t.TempDir()
 	in := open(testkit.WriteFile(t, dir+"/in", " after.", 0o600), os.O_RDONLY)
 	out := open(dir+"/out", os.O_WRONLY|os.O_CREATE)
-	testkit.Must(t, Restart(t.Context(), image, [3]int{int(in.Fd()), int(out.Fd()), int(out.Fd())}))
+	testkit.Must(t, Restart(t.Context(), image, [3]int{int(in.Fd()), int(out.Fd()), int(out.Fd())}, nil))
 	var status unix.WaitStatus
 	_, err = unix.Wait4(image.Process.PID(), &status, 0, nil)
 	testkit.Must(t, err)

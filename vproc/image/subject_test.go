@@ -124,7 +124,7 @@ func (s *subject) restart(image []byte, change func(*Process)) error {
 	if change != nil {
 		change(in.Process)
 	}
-	if err = Restart(s.Context(), in, s.streams); err == nil {
+	if err = Restart(s.Context(), in, s.streams, nil); err == nil {
 		s.pid = in.Process.PID()
 	}
 	return err

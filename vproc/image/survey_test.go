@@ -203,7 +203,7 @@ func TestRestoreIntoOccupiedTask(t *testing.T) {
 			err = fmt.Errorf("the workshop is at %#x", p.Workshop())
 		}
 		if err == nil {
-			err = restore(t.Context(), p, in)
+			err = restore(t.Context(), p, in, nil)
 		}
 		if err != nil {
 			p.Kill()

@@ -31,6 +31,9 @@ import (
 // clientCheckInterval is how often rexecd checks whether the client that waits for a job has exited.
 const clientCheckInterval = time.Second
 
+// maxWarnings is the maximum number of warnings about one restart.
+const maxWarnings = 20
+
 // restarter restarts one job, which this node adopts.
 type restarter struct {
 	*checkpointOrder
@@ -42,6 +45,8 @@ type restarter struct {
 	target  *target // has only the group, for its terminals and mounts
 	members []Incoming
 	running checkpoint.Running
+
+	warnings []string
 
 	ended        <-chan *unix.WaitStatus // see Host.WatchExit
 	stopWatching func()
@@ -59,6 +64,9 @@ func (eng *Engine) restartJob(o *checkpointOrder, client net.Conn, ask func([]id
 		return err
 	}
 	conn := protocol.TimeoutConn{Conn: client}
+	for _, text := range r.warnings {
+		_, _ = conn.Write(protocol.Frame(checkpoint.FrameWarning, []byte(text)...))
+	}
 	_, _ = conn.Write(protocol.Frame(checkpoint.FrameRunning, wire.Append(nil, r.running)...)) // it may have gone
 	check := time.NewTicker(clientCheckInterval)
 	defer check.Stop()
@@ -252,11 +260,18 @@ func (r *restarter) restore(cmd Incoming, p *inject.Process, in *image.Reader) e
 		return err
 	}
 	defer restorer.Close()
+	restorer.Warn = r.warn
 	if err := restorer.Restore(p); err != nil {
 		return err
 	}
 	stopAgain(in.Process)
 	return nil
+}
+
+func (r *restarter) warn(text string) {
+	if len(r.warnings) < maxWarnings && !slices.Contains(r.warnings, text) {
+		r.warnings = append(r.warnings, text)
+	}
 }
 
 // restoreRest restores the remaining members, and then publishes all.
