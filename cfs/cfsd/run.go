@@ -20,6 +20,7 @@ import (
 	"ssi/internal/expiry"
 	"ssi/internal/keeper"
 	"ssi/internal/special"
+	"ssi/internal/sys"
 )
 
 const (
@@ -66,7 +67,7 @@ const ballastSize = 16 << 20
 func Run(log *slog.Logger, stateDir string) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors)
 	defer runtime.KeepAlive(make([]byte, ballastSize))
-	if err := raisePriority(); err != nil {
+	if err := sys.RaisePriority(); err != nil {
 		log.Info("serving files without a raised CPU priority", "op", "cfs", "err", err)
 	}
 	if err := run(log, stateDir); err != nil {

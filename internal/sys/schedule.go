@@ -15,6 +15,9 @@ import (
 const (
 	// hastenedNice is the nice value that Hasten sets if it does not use real time.
 	hastenedNice = -20
+	// raisedNice puts a daemon ahead of the programs that wait for it, but leaves them a tenth of a CPU that it keeps
+	// busy. A node daemon whose lease is late still comes first.
+	raisedNice = -10
 	// realTimePriority is the priority of all real-time threads. It must be the same for all threads of a process: the
 	// Go runtime spins while it waits for another thread, which never gets the CPU if its priority is lower.
 	realTimePriority = 1
@@ -61,31 +64,67 @@ func RunOrdinary(cmd *exec.Cmd) error {
 // value of its threads and its session (autogroup, see sched(7)). It does not change threads
 // that were passed to RealTime. It can miss a thread that starts meanwhile, so callers repeat it.
 func Hasten(on, realTime bool) error {
-	list, err := os.ReadDir("/proc/self/task")
+	tids, err := ownThreads()
 	if err != nil {
-		return fmt.Errorf("threads: %w", err)
+		return err
 	}
 	var failed []error
-	for _, e := range list {
-		tid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
+	for _, tid := range tids {
 		if err := hasten(tid, on, realTime); !errors.Is(err, unix.ESRCH) {
 			failed = append(failed, err)
 		}
 	}
-	nice := []byte("0")
+	nice := 0
 	if on {
-		nice = strconv.AppendInt(nil, hastenedNice, 10)
+		nice = hastenedNice
 	}
-	err = os.WriteFile("/proc/self/autogroup", nice, 0)
+	return errors.Join(append(failed, setSessionNice(nice))...)
+}
+
+// RaisePriority gives raisedNice to the session of this process and to all its threads. New threads and processes
+// inherit it. PID 1 starts each daemon in a session of its own.
+func RaisePriority() error {
+	for done, again := map[int]bool{}, true; again; {
+		tids, err := ownThreads()
+		if err != nil {
+			return err
+		}
+		again = false
+		for _, tid := range tids {
+			if done[tid] {
+				continue
+			}
+			done[tid], again = true, true // it may have started a thread meanwhile
+			if err := unix.Setpriority(unix.PRIO_PROCESS, tid, raisedNice); err != nil && !errors.Is(err, unix.ESRCH) {
+				return fmt.Errorf("setpriority: %w", err)
+			}
+		}
+	}
+	return setSessionNice(raisedNice)
+}
+
+func ownThreads() (tids []int, err error) {
+	list, err := os.ReadDir("/proc/self/task")
+	if err != nil {
+		return nil, fmt.Errorf("threads: %w", err)
+	}
+	for _, e := range list {
+		if tid, err := strconv.Atoi(e.Name()); err == nil {
+			tids = append(tids, tid)
+		}
+	}
+	return tids, nil
+}
+
+// setSessionNice sets the nice value of this process's autogroup; see sched(7).
+func setSessionNice(nice int) error {
+	err := os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(nice)), 0)
 	// The kernel may have no autogroups. And who was started by PID 1 before any setsid(2) is in none: the
 	// threads' own values are enough there (sched_group_set_shares in kernel/sched/fair.c).
-	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.EINVAL) {
-		failed = append(failed, err)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EINVAL) {
+		return nil
 	}
-	return errors.Join(failed...)
+	return err
 }
 
 func hasten(tid int, on, realTime bool) error {

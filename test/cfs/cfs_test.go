@@ -35,8 +35,10 @@ func TestCFS(t *testing.T) {
 	c.Expect(nil, `echo one >/srv/file; onnode 2 sh -c 'cat /srv/file; echo two >>/srv/file; cat /etc/hostname'; cat /srv/file /etc/hostname`,
 		"^one\nnode2\none\ntwo\nnode1\n$")
 
-	c.Expect(nil, `pid=$(pgrep -P 1 -xf 'ssi cfs'); ps -Lo nice= -p $pid | grep "[0-9]" | sort -u
+	for _, daemon := range []string{"cfs", "rexecd"} { // programs wait for these
+		c.Expect(nil, `pid=$(pgrep -P 1 -xf 'ssi `+daemon+`'); ps -Lo nice= -p $pid | grep "[0-9]" | sort -u
 cat /proc/$pid/autogroup 2>/dev/null || echo no autogroups, nice -10`, `^ *-10\n.* nice -10\n$`)
+	}
 
 	c.Script(2, ": >/srv/count")
 	c.StartJob(2, "counting", harness.CounterScript)
