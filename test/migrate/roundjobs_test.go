@@ -26,7 +26,7 @@ job pool /usr/bin/python3 -c 'import multiprocessing, os, time
 with multiprocessing.Pool(2) as pool:
     open("pool.ready", "w").close()
     while not os.path.exists("go"):
-        assert pool.map(abs, range(-9, 0)) == list(range(9, 0, -1)); time.sleep(0.1)
+        assert pool.map(abs, range(-9, 0)) == list(range(9, 0, -1)); time.sleep(float(os.environ["PAUSE"]))
 print("right")'
 job loopback /usr/bin/python3 -c 'import os, socket, time
 listener = socket.create_server(("127.0.0.1", 0)); c = socket.create_connection(listener.getsockname())
@@ -36,7 +36,7 @@ if os.fork() == 0:
     while b := s.recv(1): s.send(b)
     os._exit(0)
 while not os.path.exists("go"):
-    c.send(b"x"); assert c.recv(1) == b"x"; time.sleep(0.1)
+    c.send(b"x"); assert c.recv(1) == b"x"; time.sleep(float(os.environ["PAUSE"]))
 socket.create_connection(listener.getsockname()); c.close(); print(os.read(fifo, 9).decode(), os.wait()[1])'`
 
 // roundProcesses lists the lasting processes of roundJobs, and roundNames are their names.
