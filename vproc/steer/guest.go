@@ -265,7 +265,9 @@ func (g *guest) deliver(p packet) {
 	case !m.left.IsZero():
 		g.tunnel.sendPacket(g.userOf(p.receiver()), frameReturn, p.all)
 	default:
-		m.queue.add(&g.queued, g.userOf(p.receiver()), p)
+		if m.queue.add(&g.queued, g.userOf(p.receiver()), p); !m.arrives && p.mayBeProbe() {
+			g.inject(p)
+		}
 	}
 }
 

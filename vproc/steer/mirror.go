@@ -106,7 +106,9 @@ func (s *Steering) deliverLocal(r *route, p packet) {
 		s.addLocal(g, f, r.uid)
 	}
 	if r := g.local[f]; r.moving {
-		r.queue.add(&s.queued, r.uid, p)
+		if r.queue.add(&s.queued, r.uid, p); p.mayBeProbe() {
+			g.inject(p)
+		}
 	} else {
 		if r.awaitsDirector(f) {
 			g.hurry() // to free the old owner

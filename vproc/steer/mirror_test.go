@@ -117,3 +117,66 @@ func TestDetachFromMirror(t *testing.T) {
 		t.Errorf("the source has the routes %v", n.host.routes)
 	}
 }
+
+// The target of a job can learn of the commit, and claim a connection, before the source has ended its Departure.
+func TestClaimBeforeDepartureEnds(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n, listener, _ := mirrored(t, unix.AF_INET, "127.0.0.1:80")
+	client, server := connectTo(t, listener, "127.0.0.1:80")
+	source, target := n.host, New(Config{Node: 3, Log: n.host.c.Log, Connect: n.host.c.Connect})
+	defer target.Close()
+	d, err := source.Depart(os.Getpid(), 0)
+	testkit.Must(t, err)
+	description, err := d.Take(server, true, false)
+	testkit.Must(t, errors.Join(err, unix.Close(server)))
+	a := target.Arrive(0)
+	server, err = a.Reopen(description)
+	testkit.Must(t, err)
+	a.End(true)
+	near, far := net.Pipe()
+	source.wg.Go(func() { source.ServeGuests(3, near) })
+	target.wg.Go(func() { target.ServeOwner(2, far) })
+	testkit.Eventually(t, "the source has answered the claim", func() bool {
+		target.mu.Lock()
+		defer target.mu.Unlock()
+		g := target.guests[2]
+		if g == nil {
+			t.Fatal("the connection has been reset")
+		}
+		return !g.answered.IsZero()
+	})
+	d.End(true)
+	exchange(t, client, server)
+}
+
+// A guest answers keepalives while it is frozen, whether they come through its owner or from its host.
+func TestFrozenGuestAnswersKeepalives(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n, listener, onOwner := mirrored(t, unix.AF_INET, "0.0.0.0:80")
+	var clients, servers [2]int
+	clients[0], servers[0] = connectTo(t, listener, "127.0.0.1:80")
+	onOwner(func() { clients[1], servers[1] = connectTo(t, listener, "127.0.0.2:80") })
+	d, err := n.host.Depart(os.Getpid(), 0)
+	testkit.Must(t, err)
+	received := func(fd int) uint32 {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.SOL_TCP, unix.TCP_INFO)
+		testkit.Must(t, err)
+		return info.Segs_in
+	}
+	for i, client := range clients {
+		_, err := d.Take(servers[i], true, false)
+		testkit.Must(t, err)
+		before := received(client)
+		testkit.Must(t, errors.Join(unix.SetsockoptInt(client, unix.SOL_TCP, unix.TCP_KEEPIDLE, 1),
+			unix.SetsockoptInt(client, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)))
+		testkit.Eventually(t, "a keepalive is answered", func() bool { return received(client) > before })
+	}
+	d.End(false)
+	for i, client := range clients {
+		exchange(t, client, servers[i])
+	}
+}

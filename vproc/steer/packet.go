@@ -112,6 +112,11 @@ func (p packet) unbound() bool {
 	return p.protocol == unix.IPPROTO_UDP || p.flags()&(flagSyn|flagAck) == flagSyn
 }
 
+// mayBeProbe reports whether it could be a TCP keepalive or window probe. A frozen socket answers those.
+func (p packet) mayBeProbe() bool {
+	return p.flags()&^flagPush == flagAck && len(p.inner) <= int(p.inner[12]>>4)*4+1
+}
+
 // supersedes reports whether of two packets that only acknowledge the first says all that the second does, and more.
 func supersedes(newer, older []byte) bool {
 	const plain = 32 // bytes of a header with timestamps, and no room for more
