@@ -17,6 +17,9 @@ import (
 // The queues of TCP_REPAIR_QUEUE.
 const noQueue, receiveQueue, sendQueue = 0, 1, 2
 
+// inMicroseconds is the bit of TCP_TIMESTAMP that gives the unit of a connection's timestamps.
+const inMicroseconds = 1
+
 // maxQueue is the bytes in a queue above which the time to read it grows out of proportion.
 const maxQueue = 32 << 20
 
@@ -234,7 +237,7 @@ func (c *Connection) takeQueues(r *repair) {
 
 // takeAgreed notes the options of its handshake.
 func (c *Connection) takeAgreed(r *repair, options uint8, scales uint32) {
-	const timestamps, sack, scaled = 1, 2, 4 // TCPI_OPT_
+	const timestamps, sack, scaled, microseconds = 1, 2, 4, 64 // TCPI_OPT_
 	var largest uint32
 	r.get(unix.TCP_MAXSEG, &largest)
 	c.Agreed, c.Described = []uint32{unix.TCPOPT_MAXSEG, largest}, time.Now().UnixNano()
@@ -246,7 +249,9 @@ func (c *Connection) takeAgreed(r *repair, options uint8, scales uint32) {
 	}
 	if options&timestamps != 0 {
 		c.Agreed, c.Timestamp = append(c.Agreed, unix.TCPOPT_TIMESTAMP, 0), new(uint32)
-		r.get(unix.TCP_TIMESTAMP, c.Timestamp)
+		if r.get(unix.TCP_TIMESTAMP, c.Timestamp); options&microseconds == 0 {
+			*c.Timestamp &^= inMicroseconds // before Linux 6.7, that bit is part of the time
+		}
 	}
 }
 
@@ -317,7 +322,7 @@ func (c *Connection) make(fd int, local, remote netip.AddrPort) error {
 
 // timestamp is ahead of all that the old socket has sent, or the peer would drop every segment: RFC 7323, 5.3.
 func (c *Connection) timestamp() uint32 {
-	const margin, inMicroseconds = 100 * time.Millisecond, 1
+	const margin = 100 * time.Millisecond
 	passed, unit := max(time.Since(time.Unix(0, c.Described)), 0)+margin, time.Millisecond
 	if *c.Timestamp&inMicroseconds != 0 {
 		unit = time.Microsecond
