@@ -134,7 +134,7 @@ func TestMachinesRollingReboot(t *testing.T) {
 		m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d %s", n, harness.RootTypeCommand), "fuse.cfs")
 	}
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
-	const round = "PAUSE=3 ssi onnode 2 sh /srv/round.sh "
+	const round = "PAUSE=6 ssi onnode 2 sh /srv/round.sh " // emulation is 30 to 50 times slower than a lab
 	m.Must(m.First, "install -d -o nobody /srv/w; "+round+"start")
 	m.WaitOutput(m.First, harness.SlowPoll+round+"ready", "all work")
 	m.Must(m.First, round+"list >/srv/before")
