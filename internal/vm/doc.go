@@ -25,7 +25,7 @@
 // The limits are MaxMachines machines, MaxSegments segments, MaxPorts ports per segment, maxTable learned addresses
 // (frames to further addresses are flooded) and maxFaults faults. A port queues at most queueFrames frames and
 // queueBytes bytes, and drops the excess. A console keeps its last consoleSize bytes in memory and consoleFile bytes
-// in its file. A capture has at most captureSize bytes. A monitor message has at most qmpLine bytes and must be
+// in its file. A capture has two files of captureSize bytes. A monitor message has at most qmpLine bytes and must be
 // answered within qmpTime.
 //
 // All output from a machine (frames, console, monitor messages) is untrusted, and its length is checked and limited.

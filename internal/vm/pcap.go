@@ -14,7 +14,7 @@ const (
 )
 
 // capture writes frames to a file in the format of libpcap, with nanoseconds
-// (pcap-savefile(5)). It stops silently when the file is full.
+// (pcap-savefile(5)). A full file gets the suffix ".1" and is followed by a new one, so the last frames are kept.
 type capture struct {
 	f    *os.File
 	w    *bufio.Writer
@@ -43,8 +43,8 @@ func (c *capture) write(b []byte) {
 
 func (c *capture) frame(at time.Time, frame []byte) {
 	kept := frame[:min(len(frame), captureSnap)]
-	if c.size+16+len(kept) > captureSize {
-		return
+	if c.err == nil && c.size+16+len(kept) > captureSize {
+		c.err = c.rotate()
 	}
 	h := binary.NativeEndian.AppendUint32(make([]byte, 0, 16), uint32(at.Unix()))
 	h = binary.NativeEndian.AppendUint32(h, uint32(at.Nanosecond()))
@@ -52,6 +52,19 @@ func (c *capture) frame(at time.Time, frame []byte) {
 	h = binary.NativeEndian.AppendUint32(h, uint32(len(frame)))
 	c.write(h)
 	c.write(kept)
+}
+
+func (c *capture) rotate() error {
+	path := c.f.Name()
+	if err := errors.Join(c.close(), os.Rename(path, path+".1")); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	*c = *newCapture(f)
+	return c.err
 }
 
 func (c *capture) close() error {

@@ -96,7 +96,7 @@ func (s *Segment) Stats() map[string]Stats {
 
 // Capture writes every frame that is sent on the segment to a new file in pcap
 // format, with the time it was sent, before faults and drops. The file is
-// complete when the segment is closed.
+// complete when the segment is closed. Of a long capture, only the end is kept.
 func (s *Segment) Capture(path string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -56,7 +56,7 @@ func keep(t testing.TB, dir, summary string) {
 	if err == nil {
 		err = os.WriteFile(filepath.Join(to, "summary"), []byte(summary), 0o600)
 	}
-	for _, kind := range []string{"*.console", "*.qemu", "*.pcap"} {
+	for _, kind := range []string{"*.console", "*.qemu", "*.pcap*"} {
 		files, _ := filepath.Glob(filepath.Join(dir, kind)) // the patterns are well-formed
 		for _, f := range files {
 			if err == nil {
