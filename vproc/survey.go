@@ -32,6 +32,9 @@ import (
 // progress.
 const migrateFromTimeout = 24 * time.Hour
 
+// surveyTimeout limits a survey, which reads the descriptors of all processes on a node that may be overloaded.
+const surveyTimeout = 2 * time.Minute
+
 // drainedTimeout is how long a node may take to learn that it is drained, and to resign as director.
 const drainedTimeout = 15 * time.Second
 
@@ -42,7 +45,7 @@ func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 	forwardToIOD(t, local, api.MethodFetchSysV, func(p api.FetchSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodRecallSysV, func(p api.RecallSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodMoveShm, func(p api.ShmMove) id.Node { return p.Node })
-	local.Handle(api.MethodSurvey, api.Limited(true, api.Answers(
+	local.Handle(api.MethodSurvey, api.LimitedTo(surveyTimeout, true, api.Answers(
 		func(ctx context.Context, p api.SurveyParams) (api.Survey, error) {
 			return ics.CallJSON[api.Survey](ctx, t, p.Node, api.MethodSurvey, p)
 		})))
@@ -112,7 +115,7 @@ func (s *Space) survey(ctx context.Context, p api.SurveyParams) (survey api.Surv
 	if s.services.HasMutedAddress() {
 		survey.Objects = append(survey.Objects, api.MutedServiceAddress)
 	}
-	all, err := s.userProcesses()
+	all, err := s.userProcesses(ctx)
 	if err != nil {
 		return survey, err
 	}
@@ -143,7 +146,7 @@ func (s *Space) surveyTempFiles(survey *api.Survey, all []jobs.Process) error {
 }
 
 // userProcesses returns the processes of the process space and their descendants, and the surrogates.
-func (s *Space) userProcesses() (all []jobs.Process, err error) {
+func (s *Space) userProcesses(ctx context.Context) (all []jobs.Process, err error) {
 	view, err := procfs.View(s.keep)
 	if err != nil {
 		return nil, err
@@ -168,7 +171,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 		}
 	}
 	surrogates, seen := s.locations.Surrogates(), map[int32]bool{}
-	for ; len(found) > 0; found = found[1:] {
+	for ; len(found) > 0 && ctx.Err() == nil; found = found[1:] {
 		pid := id.PID(found[0])
 		if seen[found[0]] || pid.Home() == 0 {
 			continue
@@ -187,7 +190,7 @@ func (s *Space) userProcesses() (all []jobs.Process, err error) {
 		p.ParentAway = id.PID(p.Parent).Home() != s.cluster.Self() && surrogate.Is(int(p.Parent))
 		all, found = append(all, p), append(found, proc.Children(p.PID)...)
 	}
-	return all, nil
+	return all, context.Cause(ctx)
 }
 
 // inProcessSpace reports whether a process has the users' mount namespace, or was started in their cgroups.

@@ -32,13 +32,16 @@ func Answers[P, R any](f func(context.Context, P) (R, error)) Handler {
 	})
 }
 
-// Limited is h with a deadline, and with root for root alone.
-func Limited(root bool, h Handler) Handler {
+// Limited is LimitedTo with AnswerTime.
+func Limited(root bool, h Handler) Handler { return LimitedTo(AnswerTime, root, h) }
+
+// LimitedTo adds a timeout to h. If root is set, it refuses other users.
+func LimitedTo(timeout time.Duration, root bool, h Handler) Handler {
 	return func(ctx context.Context, c *Call) error {
 		if root && !c.Peer.Root() {
 			return errno.New(errno.Permission, c.Method, 0, "only root may do this")
 		}
-		ctx, cancel := context.WithTimeout(ctx, AnswerTime)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		return h(ctx, c)
 	}
