@@ -215,8 +215,8 @@ func drainBeforeShutdown(ctx context.Context, env *Env, n id.Node, force bool) e
 	r := &drainRun{env: env, out: env.Stdout, force: force}
 	info, _ := s.Find(n)
 	// An earlier release hides the processes of a node that is SHUTDOWN.
-	if _, err := Call[api.Survey](ctx, env, api.MethodSurvey, api.SurveyParams{Node: n}); err != nil ||
-		info.State != api.Up {
+	err = r.drainer().Call(ctx, api.MethodSurvey, api.SurveyParams{Node: n}, &api.Survey{})
+	if err != nil || info.State != api.Up {
 		return r.drain(ctx, n, func() error { return nil })
 	}
 	state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: "clusternode_shutdown --drain", UntilReboot: true}
