@@ -167,8 +167,10 @@ pid=$P; step() { printf - >>log; ask "step(b'$1')"; }; over() { end; cat out log
 		`\(3, b'abc', b'c', 3,` + names + `\(4, b'abcd', b'd', 4,` + names + "status 0\nabcd-a-b-c-d$"
 	c.Expect(nil, script+"step b; step c; step d; over", want)
 	c.Expect(nil, script+`go() { migrate $1 $P >/dev/null; step $2; }; go 2 b; go 3 c; go 1 d; over`, want)
-	c.Expect(nil, script+`for n in b c d; do ssi checkpoint -k $pid /srv/img; wait $P 2>/dev/null; run ssi restart /srv/img; step $n; done
-over`, want)
+	// Nothing may append to the log before the job has restarted, or that would cause a warning.
+	c.Expect(nil, script+`for n in b c d; do
+	ssi checkpoint -k $pid /srv/img; wait $P 2>/dev/null; run ssi restart /srv/img; ask 0 >/dev/null; step $n
+done; over`, want)
 	c.Expect(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
 ask a; migrate 3 $P >/dev/null; ask b; end; cat far`, "^(/srv/far\n){2}status 0\na\nb\n$")
 	// Another node has renamed the open file.
