@@ -132,6 +132,14 @@ func (s *State) SetV6Only() {
 
 // Make makes the result of Open the socket. It sends nothing but a SYN until Start, and may be closed until then.
 func (s *State) Make(fd int) error {
+	if err := s.make(fd); err != nil || !s.Connecting {
+		return err
+	}
+	// The addresses work. Start connects again, because the pauses between SYNs would grow during a long restore.
+	return sys.Disconnect(fd)
+}
+
+func (s *State) make(fd int) error {
 	if len(s.Unread) > 0 {
 		if err := s.refill(fd); err != nil {
 			return err
@@ -222,6 +230,9 @@ func (s *State) start(fd int) (err error) {
 	switch {
 	case s.Connection != nil:
 		err = s.Connection.start(fd, !s.PeerClosed)
+	case s.Connecting:
+		_, remote := s.Names()
+		err = beginConnect(fd, remote)
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
 	case s.Ended, s.WriteShut:

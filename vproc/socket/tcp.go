@@ -153,15 +153,17 @@ func (s *State) lookAtConnecting(fd int) error {
 	return nil
 }
 
-// beginConnect sends a SYN. The socket drops the answers until Start, and then gets one to a retransmission.
+// beginConnect sends a SYN, unless an earlier call has, and does not wait for the answer.
 func beginConnect(fd int, remote netip.AddrPort) error {
-	if err := unix.SetNonblock(fd, true); err != nil {
+	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+	if err = cmp.Or(err, unix.SetNonblock(fd, true)); err != nil {
 		return err
 	}
-	if err := unix.Connect(fd, SockaddrOf(remote)); !errors.Is(err, unix.EINPROGRESS) {
-		return cmp.Or(err, errors.New("the socket has connected too early"))
+	err = unix.Connect(fd, SockaddrOf(remote))
+	if errors.Is(err, unix.EINPROGRESS) || errors.Is(err, unix.EALREADY) || errors.Is(err, unix.EISCONN) {
+		err = nil
 	}
-	return unix.SetNonblock(fd, false)
+	return cmp.Or(err, unix.SetNonblock(fd, flags&unix.O_NONBLOCK != 0))
 }
 
 // ReceivedFin reports whether the peer of a connection has ended its output, and all of that has arrived.

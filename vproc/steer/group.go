@@ -181,3 +181,13 @@ func (in *arriving) wakePartners() {
 		}
 	}
 }
+
+// wakeListeners starts the listeners that would drop the SYN of a connecting socket. The lock is held.
+func (s *Steering) wakeListeners(client *arriving) {
+	for _, f := range client.flow.reversed().bound() {
+		if l := s.unstarted[origin{client.key.owner, f}]; l != nil && l.Listens && l.Detached && l.fd >= 0 {
+			l.wakePartners()
+			_ = l.Start(l.fd) // its own Arrival repeats that, and reports an error
+		}
+	}
+}
