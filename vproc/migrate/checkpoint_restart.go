@@ -269,8 +269,12 @@ func (r *restarter) restore(cmd Incoming, p *inject.Process, in *image.Reader) e
 }
 
 func (r *restarter) warn(text string) {
-	if len(r.warnings) < maxWarnings && !slices.Contains(r.warnings, text) {
+	switch {
+	case slices.Contains(r.warnings, text):
+	case len(r.warnings) < maxWarnings:
 		r.warnings = append(r.warnings, text)
+	case len(r.warnings) == maxWarnings:
+		r.warnings = append(r.warnings, "further warnings are omitted")
 	}
 }
 
