@@ -216,7 +216,7 @@ func drainBeforeShutdown(ctx context.Context, env *Env, n id.Node, force bool) e
 	info, _ := s.Find(n)
 	// An earlier release hides the processes of a node that is SHUTDOWN.
 	err = r.drainer().Call(ctx, api.MethodSurvey, api.SurveyParams{Node: n}, &api.Survey{})
-	if err != nil || info.State != api.Up {
+	if errno.Is(err, errno.NotFound) || info.State != api.Up {
 		return r.drain(ctx, n, func() error { return nil })
 	}
 	state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: "clusternode_shutdown --drain", UntilReboot: true}
