@@ -2,6 +2,9 @@ package proc
 
 import (
 	"fmt"
+	"os"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -27,4 +30,14 @@ func OpenTask(pid, task int) (int, error) {
 		return unix.PidfdOpen(task, unix.O_EXCL) // PIDFD_THREAD
 	}
 	return unix.PidfdOpen(pid, 0)
+}
+
+// DescriptorsOf returns the descriptors of a process whose links in /proc start with a prefix.
+func DescriptorsOf(pid int, prefix string) []int {
+	task := Task(pid)
+	fds, _ := Numbers(fmt.Sprintf("/proc/%d/fd", task)) // empty if the process has exited
+	return slices.DeleteFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", task, fd))
+		return !strings.HasPrefix(file, prefix)
+	})
 }

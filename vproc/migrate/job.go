@@ -123,6 +123,7 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 		}
 		added = append(added, m)
 	}
+	added.quiet(j.eng)
 	return added, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ssi/internal/errno"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -120,7 +121,19 @@ func (g group) prepare(eng *Engine) error {
 			return err
 		}
 	}
+	g.quiet(eng)
 	return nil
+}
+
+// quiet ends step 1. It lets the processes accept their pending connections.
+func (g group) quiet(eng *Engine) {
+	var files []*steer.Departure
+	for _, m := range g {
+		if m.files != nil && m.Call == nil {
+			files = append(files, m.files)
+		}
+	}
+	steer.Quiet(eng.ctx, func(pid int) []int { return proc.DescriptorsOf(pid, "socket:") }, files...)
 }
 
 // prepare is step 1 for one process.
@@ -130,12 +143,6 @@ func (m *source) prepare(eng *Engine) (err error) {
 	}
 	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job || m.recalled != 0
 	m.files.Addresses = m.Addresses
-	if m.Call != nil {
-		return nil
-	}
-	if fds := descriptorsOf(m.PID, "socket:"); len(fds) > 0 {
-		m.files.Quiet(eng.ctx, fds)
-	}
 	return nil
 }
 

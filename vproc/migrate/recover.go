@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
@@ -228,7 +227,7 @@ func (m *source) notePrecopy(eng *Engine) error {
 func (eng *Engine) finishSource(m *interrupted, sockets *steer.Departure) {
 	err := eng.withParked(m, func(p *inject.Process, parked bool) {
 		if parked && m.Precopy {
-			for _, fd := range descriptorsOf(id.PID(p.PID), "anon_inode:[userfaultfd]") {
+			for _, fd := range proc.DescriptorsOf(int(p.PID), "anon_inode:[userfaultfd]") {
 				_, _ = p.Main().Call("close", unix.SYS_CLOSE, fd) // fails only if the process was killed
 			}
 		}

@@ -2,17 +2,13 @@ package migrate
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"net"
-	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
-	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
@@ -187,16 +183,6 @@ func (m *source) awaitRun(sent error) error {
 	_, err := m.expect(frameRunning, sent)
 	m.confirmed, m.result.Frozen = err == nil, time.Since(m.began).Microseconds()
 	return err
-}
-
-// descriptorsOf returns the descriptors of a process whose links in /proc start with a prefix.
-func descriptorsOf(pid id.PID, prefix string) []int {
-	task := taskOf(pid)
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", task)) // empty if the process has exited
-	return slices.DeleteFunc(fds, func(fd int) bool {
-		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", task, fd))
-		return !strings.HasPrefix(file, prefix)
-	})
 }
 
 // ancestorsOf returns the encoded identities of a process's ancestors within its process group, oldest first.

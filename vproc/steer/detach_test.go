@@ -2,7 +2,6 @@ package steer
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"net/netip"
 	"os"
@@ -34,7 +33,7 @@ func (n *twoNodes) quiet(fds ...int) *job {
 		d, err := n.owner.Depart(os.Getpid(), 0)
 		testkit.Must(n.t, err)
 		d.Detach, j.departures = true, append(j.departures, d)
-		d.Quiet(context.Background(), []int{fd})
+		quiet(d, fd)
 	}
 	return j
 }
@@ -316,4 +315,33 @@ func TestDetachKeepsInterface(t *testing.T) {
 		}
 	}
 	reach(t, "127.0.0.1:80", j.fds[1])
+}
+
+// TestConnectingSocketResumesAtOnce: however long the restore takes, a client does not wait for a retransmission.
+func TestConnectingSocketResumesAtOnce(t *testing.T) {
+	if !testkit.OwnNetwork(t) {
+		return
+	}
+	n := newTwoNodes(t)
+	listener := bindSocket(t, newSocket(t, unix.AF_INET, unix.SOCK_STREAM, 0), "0.0.0.0:80")
+	client := newSocket(t, unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
+	j := n.quiet(client, listener) // the client starts first
+	_ = unix.Connect(client, &unix.SockaddrInet4{Port: 80, Addr: [4]byte{127, 0, 0, 1}})
+	testkit.Must(t, j.dump())
+	before, err := unix.Getsockname(client)
+	testkit.Must(t, err)
+	enterTarget(t)
+	testkit.Must(t, j.restore())
+	j.end(true)
+	client, listener = j.fds[0], j.fds[1]
+	write(t, acceptOne(t, listener), "late")
+	expectRead(t, client, "late")
+	info, err := unix.GetsockoptTCPInfo(client, unix.SOL_TCP, unix.TCP_INFO)
+	testkit.Must(t, err)
+	if info.Total_retrans != 0 {
+		t.Errorf("the client has sent its SYN %d times", info.Total_retrans+1)
+	}
+	if after, _ := unix.Getsockname(client); socket.AddrOf(after) != socket.AddrOf(before) {
+		t.Errorf("the client has address %v, want %v", socket.AddrOf(after), socket.AddrOf(before))
+	}
 }

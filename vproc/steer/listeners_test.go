@@ -1,7 +1,6 @@
 package steer
 
 import (
-	"context"
 	"errors"
 	"net"
 	"os"
@@ -78,7 +77,7 @@ func TestMultipathListener(t *testing.T) {
 	// A client that comes during a failed migration waits for its end.
 	d, err := n.owner.Depart(os.Getpid(), 0)
 	testkit.Must(t, err)
-	d.Quiet(context.Background(), []int{listener})
+	quiet(d, listener)
 	client := newSocket(t, unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
 	_ = unix.Connect(client, &unix.SockaddrInet4{Port: 80, Addr: [4]byte{10, 1, 0, 1}})
 	if _, err := d.Take(listener, true, false); err != nil || socket.Waiting(listener) > 0 {

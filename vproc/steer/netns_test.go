@@ -72,11 +72,13 @@ func newTwoNodes(t *testing.T) *twoNodes {
 	return n
 }
 
+func quiet(d *Departure, fds ...int) { Quiet(context.Background(), func(int) []int { return fds }, d) }
+
 // move migrates sockets, and closes the old ones.
 func (n *twoNodes) move(from, to *Steering, fds []int) (moved []int) {
 	d, err := from.Depart(os.Getpid(), 0)
 	testkit.Must(n.t, err)
-	d.Quiet(context.Background(), fds)
+	quiet(d, fds...)
 	a := to.Arrive(0)
 	for _, fd := range fds {
 		description, err := d.Take(fd, true, false)

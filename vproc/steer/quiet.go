@@ -22,10 +22,47 @@ const (
 	maxQuietTime = 10 * time.Second
 )
 
-// Quiet holds back new connections to the listeners among fds, and waits while the process, which still runs, accepts
-// the others. Take reports any error.
-func (d *Departure) Quiet(ctx context.Context, fds []int) {
-	var substitutes []int
+// Quiet holds back new connections to the listeners of some processes, and waits while the processes, which still run,
+// accept the others. sockets returns the descriptors of a process's sockets. Take reports any error.
+//
+// The members of a group are passed in one call, just before their freeze, because the timeout of a client among them
+// runs until then.
+func Quiet(ctx context.Context, sockets func(pid int) []int, group ...*Departure) {
+	fds, substitutes := make([][]int, len(group)), make([][]int, len(group))
+	for i, d := range group {
+		fds[i] = sockets(d.pid)
+	}
+	patience := acceptTime
+	for i, d := range group {
+		substitutes[i] = d.holdListeners(fds[i])
+		defer usock.CloseAll(substitutes[i])
+		if d.Detach {
+			patience = detachedAcceptTime
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxQuietTime)
+	defer cancel()
+	fewest, fell := math.MaxInt, time.Now()
+	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
+		n, tables := 0, map[*guest][]entry{}
+		for i, d := range group {
+			n += d.pendingConnections(substitutes[i], tables)
+		}
+		if n < fewest {
+			fewest, fell = n, time.Now()
+		}
+		if n == 0 || time.Since(fell) > patience {
+			return
+		}
+	}
+}
+
+// holdListeners holds back new connections to the listeners among fds. It returns copies of those that are
+// substitutes.
+func (d *Departure) holdListeners(fds []int) (substitutes []int) {
+	if len(fds) == 0 {
+		return nil
+	}
 	var ports []uint16
 	pidfd, _ := proc.OpenTask(d.pid, proc.Task(d.pid)) // fails only if it has exited
 	defer func() { _ = unix.Close(pidfd) }()
@@ -45,34 +82,17 @@ func (d *Departure) Quiet(ctx context.Context, fds []int) {
 		_ = unix.Close(own)
 	}
 	d.s.expectPorts(ports)
-	defer usock.CloseAll(substitutes)
-	patience := acceptTime
-	if d.Detach {
-		patience = detachedAcceptTime
-	}
-	ctx, cancel := context.WithTimeout(ctx, maxQuietTime)
-	defer cancel()
-	fewest, fell := math.MaxInt, time.Now()
-	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
-		n := d.pendingConnections(substitutes)
-		if n < fewest {
-			fewest, fell = n, time.Now()
-		}
-		if n == 0 || time.Since(fell) > patience {
-			return
-		}
-	}
+	return substitutes
 }
 
 // pendingConnections counts the connections that have begun and are not accepted. All those of a substitute count as
-// one.
-func (d *Departure) pendingConnections(substitutes []int) (n int) {
+// one. tables caches the sockets of each network namespace.
+func (d *Departure) pendingConnections(substitutes []int, tables map[*guest][]entry) (n int) {
 	for _, fd := range substitutes {
 		if sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 {
 			n++
 		}
 	}
-	tables := map[*guest][]entry{}
 	for _, l := range d.sockets {
 		if tables[l.guest] == nil {
 			tables[l.guest], _ = l.guest.space().sockets(unix.IPPROTO_TCP)
