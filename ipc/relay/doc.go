@@ -20,6 +20,7 @@
 //	migration.go, handover.go         the links of migrated processes; the state that travels with them
 //	halt.go, remote.go                stopping a link during a migration; following an end that has moved
 //	ordering.go                       waiting for the writes of a process that has exited
+//	sharing.go                        one substitute for a parent and its child
 //	setup.go, record.go               storing links while they are made, and other state of callers
 //	resume.go                         acknowledgements and reconnection
 //	recovery.go, attachment.go        storing links, and taking over those of the previous daemon

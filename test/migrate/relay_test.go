@@ -35,6 +35,28 @@ exec 5>&-; ask a; migrate 2 $P >/dev/null; child=$(ask); migrate 3 $child >/dev/
 ask; end; wait $C; cat got`, "^a\n0\nstatus 0\nchild parent$")
 }
 
+// TestRelayOfParentAndChild: the two write in turns to one pipe after they have come to a node one by one. Each can
+// leave again.
+func TestRelayOfParentAndChild(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3)
+	for _, order := range []string{"$child $P", "$P $child"} {
+		c.Expect(nil, harness.DialogPrelude+`mkfifo $D/5; cat <$D/5 >got & C=$!; exec 5>$D/5
+run /usr/bin/python3 -uc 'import os, signal
+signal.pthread_sigmask(0, [10]); parent = os.getpid(); input()
+if not (child := os.fork()):
+	os.closerange(0, 3)
+	for _ in range(201): signal.sigwait([10]); os.write(5, b"c"); os.kill(parent, 10)
+	os._exit(0)
+print(child); input()
+for _ in range(200): os.write(5, b"p"); os.kill(child, 10); signal.sigwait([10])
+print("done"); input(); os.kill(child, 10); print(os.wait()[1]); os.write(5, b"end")'
+exec 5>&-; child=$(ask); for p in `+order+`; do migrate 2 $p >/dev/null; done; ask
+for p in `+order+`; do migrate 3 $p >/dev/null; done; ask; end; wait $C; cat got`,
+			"^done\n0\nstatus 0\n(pc){200}cend$")
+	}
+}
+
 // TestRelayBeforeExit: a parent learns of an exit only when what the child has written to a relayed pipe is there.
 func TestRelayBeforeExit(t *testing.T) {
 	t.Parallel()

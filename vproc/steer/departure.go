@@ -30,6 +30,7 @@ type Departure struct {
 	pid, pidfd int
 	uid        uint32  // is charged for relays and routes
 	to         id.Node // 0 for a connection of a listener
+	began      time.Time
 	sockets    []*leaving
 
 	// The new relays begin if the process leaves. Those of its substitutes go on if it stays.
@@ -55,7 +56,7 @@ func (s *Steering) Depart(pid int, to id.Node) (*Departure, error) {
 		_ = unix.Close(pidfd)
 		return nil, fmt.Errorf("process %d: %w", pid, err)
 	}
-	d := &Departure{s: s, pid: pid, pidfd: pidfd, uid: user.UID, to: to}
+	d := &Departure{s: s, pid: pid, pidfd: pidfd, uid: user.UID, to: to, began: time.Now()}
 	if s.c.Links != nil {
 		d.askForLinks()
 	}

@@ -38,6 +38,7 @@
 //	recover.go, *_records.go        taking over the sockets, relays and channels of a crashed daemon
 //	transit.go                      the same for sockets whose migration it was committing
 //	substitute.go, links.go         substitutes for files that stay behind; their relays
+//	shared_pipe.go                  one substitute for a parent and its child
 //	tcprelay*.go                    the relays for release e6d5524d
 //	files.go                        regular files
 //	named.go                        named sockets; listener.go and datagrams.go implement the two kinds

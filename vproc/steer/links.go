@@ -49,7 +49,10 @@ func (d *Departure) takeLink(fd int, peer uint64, alone bool, f *File) error {
 	}
 	var err error
 	if alone = alone && unshared; l != nil && alone && d.to != 0 {
-		if f.Link, err = l.Export(fd); f.Link != nil {
+		if f.Link, err = l.Export(fd); f.Link != nil && l.SharedSince(d.began) {
+			l.Start()
+			return fmt.Errorf("another process has just got its pipe; %w", socket.ErrBusy)
+		} else if f.Link != nil {
 			f.Substitute.PeerName = []byte(l.PeerName) // the kernel may have named the link's end since
 		}
 	}
@@ -85,6 +88,7 @@ func (d *Departure) lend(fd int, alone bool, f *File) (l *relay.Link, err error)
 	if loan.FD, loan.Mark, err = sub.keep(fd); err != nil {
 		return nil, err
 	}
+	f.SharedPipe = d.findSharedPipe(fd, sub)
 	l, f.Link, err = d.s.c.Links.Lend(d.to, relay.CallFor(d.uid, sub.kind(), sub.Packets), loan)
 	return l, err
 }
@@ -124,6 +128,9 @@ func (a *Arrival) reopenLink(f *File) (int, error) {
 	}
 	if err != nil {
 		return -1, err
+	}
+	if shared := a.sharePipe(f.SharedPipe); shared >= 0 {
+		_, fd = unix.Close(fd), shared
 	}
 	return a.addLinked(fd, f.Member)
 }
@@ -194,6 +201,9 @@ func (a *Arrival) endLinks(runs bool) {
 	}
 	for _, f := range a.linked {
 		_ = unix.Close(f.fd)
+	}
+	for _, l := range a.shared {
+		l.EndShare()
 	}
 }
 

@@ -36,7 +36,8 @@ type File struct {
 	Link       *relaypb.Handover      `protobuf:"bytes,6,opt,name=link,proto3" json:"link,omitempty"`             // the relay is a link, and there is no socket
 	// Replaces socket if that is detached, so that a release which would forward its packets refuses it.
 	Detached      *socket.State `protobuf:"bytes,7,opt,name=detached,proto3" json:"detached,omitempty"`
-	Member        *socket.Unix  `protobuf:"bytes,8,opt,name=member,proto3" json:"member,omitempty"` // alone, or with named if others can find it; see web.go
+	Member        *socket.Unix  `protobuf:"bytes,8,opt,name=member,proto3" json:"member,omitempty"`                           // alone, or with named if others can find it; see web.go
+	SharedPipe    *SharedPipe   `protobuf:"bytes,9,opt,name=shared_pipe,json=sharedPipe,proto3" json:"shared_pipe,omitempty"` // with a new link; see shared_pipe.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +128,74 @@ func (x *File) GetMember() *socket.Unix {
 	return nil
 }
 
+func (x *File) GetSharedPipe() *SharedPipe {
+	if x != nil {
+		return x.SharedPipe
+	}
+	return nil
+}
+
+// SharedPipe says where the target may already have a substitute for the write end of a pipe.
+type SharedPipe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Links         []uint64               `protobuf:"fixed64,1,rep,packed,name=links,proto3" json:"links,omitempty"`        // their numbers on the target
+	Relatives     []int32                `protobuf:"varint,2,rep,packed,name=relatives,proto3" json:"relatives,omitempty"` // the process's parent and children
+	Flags         int32                  `protobuf:"varint,3,opt,name=flags,proto3" json:"flags,omitempty"`                // of F_GETFL
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedPipe) Reset() {
+	*x = SharedPipe{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedPipe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedPipe) ProtoMessage() {}
+
+func (x *SharedPipe) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedPipe.ProtoReflect.Descriptor instead.
+func (*SharedPipe) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SharedPipe) GetLinks() []uint64 {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *SharedPipe) GetRelatives() []int32 {
+	if x != nil {
+		return x.Relatives
+	}
+	return nil
+}
+
+func (x *SharedPipe) GetFlags() int32 {
+	if x != nil {
+		return x.Flags
+	}
+	return 0
+}
+
 // Named is a socket of unix(7) that others find.
 type Named struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -146,7 +215,7 @@ type Named struct {
 
 func (x *Named) Reset() {
 	*x = Named{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -158,7 +227,7 @@ func (x *Named) String() string {
 func (*Named) ProtoMessage() {}
 
 func (x *Named) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -171,7 +240,7 @@ func (x *Named) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Named.ProtoReflect.Descriptor instead.
 func (*Named) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Named) GetName() []byte {
@@ -258,7 +327,7 @@ type Listening struct {
 
 func (x *Listening) Reset() {
 	*x = Listening{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +339,7 @@ func (x *Listening) String() string {
 func (*Listening) ProtoMessage() {}
 
 func (x *Listening) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +352,7 @@ func (x *Listening) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listening.ProtoReflect.Descriptor instead.
 func (*Listening) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Listening) GetFile() string {
@@ -333,7 +402,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[3]
+	mi := &file_vproc_steer_steer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -345,7 +414,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[3]
+	mi := &file_vproc_steer_steer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -358,7 +427,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{3}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Served) GetKey() string {
@@ -410,7 +479,7 @@ type Substitute struct {
 
 func (x *Substitute) Reset() {
 	*x = Substitute{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[4]
+	mi := &file_vproc_steer_steer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -422,7 +491,7 @@ func (x *Substitute) String() string {
 func (*Substitute) ProtoMessage() {}
 
 func (x *Substitute) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[4]
+	mi := &file_vproc_steer_steer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -435,7 +504,7 @@ func (x *Substitute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Substitute.ProtoReflect.Descriptor instead.
 func (*Substitute) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{4}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Substitute) GetType() int32 {
@@ -541,7 +610,7 @@ type Transit struct {
 
 func (x *Transit) Reset() {
 	*x = Transit{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[5]
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -553,7 +622,7 @@ func (x *Transit) String() string {
 func (*Transit) ProtoMessage() {}
 
 func (x *Transit) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[5]
+	mi := &file_vproc_steer_steer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -566,7 +635,7 @@ func (x *Transit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transit.ProtoReflect.Descriptor instead.
 func (*Transit) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{5}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Transit) GetPid() int32 {
@@ -664,7 +733,7 @@ type StoredEnd struct {
 
 func (x *StoredEnd) Reset() {
 	*x = StoredEnd{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	mi := &file_vproc_steer_steer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +745,7 @@ func (x *StoredEnd) String() string {
 func (*StoredEnd) ProtoMessage() {}
 
 func (x *StoredEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[6]
+	mi := &file_vproc_steer_steer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +758,7 @@ func (x *StoredEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEnd.ProtoReflect.Descriptor instead.
 func (*StoredEnd) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{6}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *StoredEnd) GetVersion() uint32 {
@@ -820,7 +889,7 @@ type StoredRelay struct {
 
 func (x *StoredRelay) Reset() {
 	*x = StoredRelay{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[7]
+	mi := &file_vproc_steer_steer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +901,7 @@ func (x *StoredRelay) String() string {
 func (*StoredRelay) ProtoMessage() {}
 
 func (x *StoredRelay) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[7]
+	mi := &file_vproc_steer_steer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +914,7 @@ func (x *StoredRelay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredRelay.ProtoReflect.Descriptor instead.
 func (*StoredRelay) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{7}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StoredRelay) GetVersion() uint32 {
@@ -907,7 +976,7 @@ type SavedRoutes struct {
 
 func (x *SavedRoutes) Reset() {
 	*x = SavedRoutes{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[8]
+	mi := &file_vproc_steer_steer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +988,7 @@ func (x *SavedRoutes) String() string {
 func (*SavedRoutes) ProtoMessage() {}
 
 func (x *SavedRoutes) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[8]
+	mi := &file_vproc_steer_steer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1001,7 @@ func (x *SavedRoutes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedRoutes.ProtoReflect.Descriptor instead.
 func (*SavedRoutes) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{8}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SavedRoutes) GetRoutes() []*SavedRoute {
@@ -953,7 +1022,7 @@ type SavedRoute struct {
 
 func (x *SavedRoute) Reset() {
 	*x = SavedRoute{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[9]
+	mi := &file_vproc_steer_steer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -965,7 +1034,7 @@ func (x *SavedRoute) String() string {
 func (*SavedRoute) ProtoMessage() {}
 
 func (x *SavedRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[9]
+	mi := &file_vproc_steer_steer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -978,7 +1047,7 @@ func (x *SavedRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedRoute.ProtoReflect.Descriptor instead.
 func (*SavedRoute) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{9}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SavedRoute) GetFlow() []byte {
@@ -1006,7 +1075,7 @@ var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\xd3\x02\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x1dipc/relay/relaypb/relay.proto\x1a\x19vproc/socket/socket.proto\"\x8b\x03\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
@@ -1017,7 +1086,14 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\x12'\n" +
 	"\x04link\x18\x06 \x01(\v2\x13.ssi.relay.HandoverR\x04link\x12-\n" +
 	"\bdetached\x18\a \x01(\v2\x11.ssi.socket.StateR\bdetached\x12(\n" +
-	"\x06member\x18\b \x01(\v2\x10.ssi.socket.UnixR\x06member\"\xa5\x02\n" +
+	"\x06member\x18\b \x01(\v2\x10.ssi.socket.UnixR\x06member\x126\n" +
+	"\vshared_pipe\x18\t \x01(\v2\x15.ssi.steer.SharedPipeR\n" +
+	"sharedPipe\"V\n" +
+	"\n" +
+	"SharedPipe\x12\x14\n" +
+	"\x05links\x18\x01 \x03(\x06R\x05links\x12\x1c\n" +
+	"\trelatives\x18\x02 \x03(\x05R\trelatives\x12\x14\n" +
+	"\x05flags\x18\x03 \x01(\x05R\x05flags\"\xa5\x02\n" +
 	"\x05Named\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
@@ -1121,47 +1197,49 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),             // 0: ssi.steer.File
-	(*Named)(nil),            // 1: ssi.steer.Named
-	(*Listening)(nil),        // 2: ssi.steer.Listening
-	(*Served)(nil),           // 3: ssi.steer.Served
-	(*Substitute)(nil),       // 4: ssi.steer.Substitute
-	(*Transit)(nil),          // 5: ssi.steer.Transit
-	(*StoredEnd)(nil),        // 6: ssi.steer.StoredEnd
-	(*StoredRelay)(nil),      // 7: ssi.steer.StoredRelay
-	(*SavedRoutes)(nil),      // 8: ssi.steer.SavedRoutes
-	(*SavedRoute)(nil),       // 9: ssi.steer.SavedRoute
-	nil,                      // 10: ssi.steer.Transit.MembersEntry
-	(*socket.State)(nil),     // 11: ssi.socket.State
-	(*relaypb.Handover)(nil), // 12: ssi.relay.Handover
-	(*socket.Unix)(nil),      // 13: ssi.socket.Unix
-	(*socket.Option)(nil),    // 14: ssi.socket.Option
+	(*SharedPipe)(nil),       // 1: ssi.steer.SharedPipe
+	(*Named)(nil),            // 2: ssi.steer.Named
+	(*Listening)(nil),        // 3: ssi.steer.Listening
+	(*Served)(nil),           // 4: ssi.steer.Served
+	(*Substitute)(nil),       // 5: ssi.steer.Substitute
+	(*Transit)(nil),          // 6: ssi.steer.Transit
+	(*StoredEnd)(nil),        // 7: ssi.steer.StoredEnd
+	(*StoredRelay)(nil),      // 8: ssi.steer.StoredRelay
+	(*SavedRoutes)(nil),      // 9: ssi.steer.SavedRoutes
+	(*SavedRoute)(nil),       // 10: ssi.steer.SavedRoute
+	nil,                      // 11: ssi.steer.Transit.MembersEntry
+	(*socket.State)(nil),     // 12: ssi.socket.State
+	(*relaypb.Handover)(nil), // 13: ssi.relay.Handover
+	(*socket.Unix)(nil),      // 14: ssi.socket.Unix
+	(*socket.Option)(nil),    // 15: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	11, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
-	4,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
-	3,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
-	1,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	12, // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
-	11, // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
-	13, // 6: ssi.steer.File.member:type_name -> ssi.socket.Unix
-	14, // 7: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	2,  // 8: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
-	14, // 9: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	0,  // 10: ssi.steer.Transit.files:type_name -> ssi.steer.File
-	10, // 11: ssi.steer.Transit.members:type_name -> ssi.steer.Transit.MembersEntry
-	3,  // 12: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
-	1,  // 13: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
-	9,  // 14: ssi.steer.SavedRoutes.routes:type_name -> ssi.steer.SavedRoute
-	11, // 15: ssi.steer.SavedRoute.placeholder:type_name -> ssi.socket.State
-	13, // 16: ssi.steer.Transit.MembersEntry.value:type_name -> ssi.socket.Unix
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	12, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	5,  // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
+	4,  // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
+	2,  // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
+	13, // 4: ssi.steer.File.link:type_name -> ssi.relay.Handover
+	12, // 5: ssi.steer.File.detached:type_name -> ssi.socket.State
+	14, // 6: ssi.steer.File.member:type_name -> ssi.socket.Unix
+	1,  // 7: ssi.steer.File.shared_pipe:type_name -> ssi.steer.SharedPipe
+	15, // 8: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	3,  // 9: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	15, // 10: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	0,  // 11: ssi.steer.Transit.files:type_name -> ssi.steer.File
+	11, // 12: ssi.steer.Transit.members:type_name -> ssi.steer.Transit.MembersEntry
+	4,  // 13: ssi.steer.StoredEnd.served:type_name -> ssi.steer.Served
+	2,  // 14: ssi.steer.StoredEnd.named:type_name -> ssi.steer.Named
+	10, // 15: ssi.steer.SavedRoutes.routes:type_name -> ssi.steer.SavedRoute
+	12, // 16: ssi.steer.SavedRoute.placeholder:type_name -> ssi.socket.State
+	14, // 17: ssi.steer.Transit.MembersEntry.value:type_name -> ssi.socket.Unix
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -1175,7 +1253,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
