@@ -22,6 +22,8 @@ start_terminals() {
 }
 
 # Node.js asks nginx, which asks the Go server. Python keeps one connection to the server, and checks the clocks.
+# Node.js pauses too briefly to close its connection. It would otherwise be a job of its own, and its connect timeout
+# is shorter than the pause of the servers on emulated machines.
 start_web() {
 	job server /srv/goserver
 	until curl -sf 127.0.0.1:8080 >/dev/null; do sleep "$PAUSE"; done
@@ -43,7 +45,7 @@ while (!(await fs.stat("go").catch(() => false))) {
   if (!reply.ok) throw new Error(text);
   servers.add(text.split(" ")[0]);
   await fs.writeFile("node.ready", "");
-  await new Promise((done) => setTimeout(done, 1000 * process.env.PAUSE));
+  await new Promise((done) => setTimeout(done, 1000 * Math.min(process.env.PAUSE, 1)));
 }
 console.log(servers.size, "server");
 END
@@ -87,7 +89,7 @@ ready)
 	;;
 list)
 	grep -H . java.out nginx.log node.out server.out || true # why one has ended
-	ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E ' (tmux.*|bash|make|xz|awk|python3|sort|vim|java|goserver|nginx|node|pgbench)$'
+	ps -u 65534 -o pid=,sid=,pgid=,comm= | grep -E ' (tmux.*|bash|make|xz|awk|python3|sort|vim|java|goserver|nginx|node.*|pgbench)$'
 	pgrep -u 65534 -f 'bin/postgres|checkpointer|walwriter|nobody postgres'
 	pgrep -u 65534 -f '^sh -c : >onnode.ready' -o
 	ls /dev/shm
