@@ -47,6 +47,7 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 // return or none.
 func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 	var returned, failed []api.Job
+	defer p.holdPorts(ctx)()
 	for range maxAttempts {
 		survey, err := p.survey(ctx, p.node)
 		if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
@@ -91,6 +92,7 @@ func (p *pass) returnJob(ctx context.Context, job api.Job) error {
 // reunite undoes the return of some jobs, because another has stayed, and returns those that have moved again.
 func (p *pass) reunite(ctx context.Context, returned []api.Job, stayed api.Job) (back []api.Job, _ error) {
 	home := p.newPass(stayed.Home())
+	defer home.holdPorts(ctx)()
 	survey, err := home.survey(ctx, home.node)
 	if err != nil {
 		return nil, err

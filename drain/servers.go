@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
@@ -21,6 +22,23 @@ func (p *pass) serversFirst(jobs []api.Job) []api.Job {
 
 func isServer(job api.Job) bool {
 	return job.Server && (job.Kind == api.JobFree || job.Kind == api.JobLogin)
+}
+
+// releaseTimeout limits the request that frees the held ports. The node also frees them by itself, after some minutes.
+const releaseTimeout = 10 * time.Second
+
+// holdPorts makes the clients of a server that moves wait for their own migration, instead of being refused, until
+// release is called. That may be called again.
+func (p *pass) holdPorts(ctx context.Context) (release func()) {
+	p.holdsPorts = !p.DryRun
+	return func() {
+		if p.hasHeld {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+			defer cancel()
+			_ = p.Call(ctx, api.MethodReleasePorts, api.ReleasePorts{Node: p.node}, nil)
+		}
+		p.holdsPorts, p.hasHeld = false, false
+	}
 }
 
 // serverNode returns the node to which a free job must go, or 0 if it may go to any. It fails if the job must wait for

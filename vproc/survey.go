@@ -42,6 +42,8 @@ const drainedTimeout = 15 * time.Second
 func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 	t.Handle(api.MethodSurvey, ics.JSON(s.survey))
 	t.Handle(api.MethodMigrateFrom, ics.JSON(s.migrateFrom))
+	forwardForRoot(t, local, api.MethodReleasePorts, func(p api.ReleasePorts) id.Node { return p.Node },
+		func(ctx context.Context, _ api.ReleasePorts) error { return s.rexec.ReleasePorts(ctx) })
 	forwardToIOD(t, local, api.MethodFetchSysV, func(p api.FetchSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodRecallSysV, func(p api.RecallSysV) id.Node { return p.Node })
 	forwardToIOD(t, local, api.MethodMoveShm, func(p api.ShmMove) id.Node { return p.Node })
@@ -67,12 +69,18 @@ func (s *Space) registerDrain(t *ics.Transport, local *api.Server) {
 
 // forwardToIOD makes the local socket pass root's requests for a method to iod on the node that they name.
 func forwardToIOD[P any](t *ics.Transport, local *api.Server, method string, node func(P) id.Node) {
-	t.Handle(method, ics.JSON(func(ctx context.Context, p P) (none struct{}, _ error) {
+	forwardForRoot(t, local, method, node, func(ctx context.Context, p P) error {
 		if _, err := os.Stat(keeper.IODSocket); err != nil {
-			return none, errno.New(errno.NotFound, "", 0, "the node has no iod")
+			return errno.New(errno.NotFound, "", 0, "the node has no iod")
 		}
-		return none, api.Ask(ctx, keeper.IODSocket, method, p, nil)
-	}))
+		return api.Ask(ctx, keeper.IODSocket, method, p, nil)
+	})
+}
+
+// forwardForRoot makes the local socket pass root's requests for a method to serve on the node that they name.
+func forwardForRoot[P any](t *ics.Transport, local *api.Server, method string, node func(P) id.Node,
+	serve func(context.Context, P) error) {
+	t.Handle(method, ics.JSON(func(ctx context.Context, p P) (none struct{}, _ error) { return none, serve(ctx, p) }))
 	local.Handle(method, api.With(func(ctx context.Context, c *api.Call, p P) error {
 		if !c.Peer.Root() {
 			return errno.New(errno.Permission, c.Method, 0, "only root may do this")

@@ -11,7 +11,14 @@ import (
 const (
 	MethodSurvey      = "ssi.drain.Survey"  // SurveyParams → Survey
 	MethodMigrateFrom = "ssi.drain.Migrate" // MigrateFrom → Migrated
+	// MethodReleasePorts ends the effect of MigrateProcess.HoldPorts: ReleasePorts → nothing.
+	MethodReleasePorts = "ssi.drain.ReleasePorts"
 )
+
+// ReleasePorts names the node that holds the ports.
+type ReleasePorts struct {
+	Node id.Node `json:"node"`
+}
 
 // SurveyParams asks what would end with a node.
 type SurveyParams struct {

@@ -161,6 +161,9 @@ type MigrateProcess struct {
 	DryRun bool     `json:"dry_run,omitempty"` // both nodes look at it, and it stays
 	Memory string   `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
 	Wait   bool     `json:"wait,omitempty"`    // wait for the end of a network outage
+
+	// HoldPorts makes clients wait at the ports of a job's listeners, until MethodReleasePorts. It requires root.
+	HoldPorts bool `json:"hold_ports,omitempty"`
 }
 
 // When the memory of a process that moves is sent.

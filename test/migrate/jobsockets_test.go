@@ -4,6 +4,7 @@ import (
 	"os"
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
@@ -64,6 +65,36 @@ func TestClientStaysWithServer(t *testing.T) {
 	c.WaitProcesses(2, "sleep 9030", 1)
 	c.ExpectStatus(nil, "ssi drain 2", 1, `"sleep"\) depends on node 2: it may be a client of job`, "would be lost")
 	c.Expect(nil, "p=$(cat /srv/pid); where_pid $p; migrate -j 1 $p >/dev/null; where_pid $p", "^2\n1\n$")
+}
+
+// TestClientWaitsForItsServer: a job that connects to 127.0.0.1 after its server has moved, and before it has moved
+// itself, is not refused. A large job moves between the two.
+func TestClientWaitsForItsServer(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	const start = `cd /srv; job() { setsid -f /usr/bin/python3 -uc "$2" </dev/null >$1 2>&1; }; job `
+	c.Script(2, start+`server 'import socket
+s = socket.create_server(("127.0.0.1", 8000)); print("listens")
+while True: s.accept()[0].sendall(b"reply")'`)
+	c.WaitOutput(2, "cat /srv/server", "listens")
+	c.Script(2, start+`large 'import signal; memory = b"x" * (300 << 20); print("ready"); signal.pause()'`)
+	c.WaitOutput(2, "cat /srv/large", "ready")
+	c.Script(2, start+`client 'import socket, time
+listeners = lambda: [f[9] for f in map(str.split, open("/proc/net/tcp")) if f[1].endswith(":1F40") and f[3] == "0A"]
+node = lambda: open("/proc/self/where").read().strip()
+server = listeners(); print("ready")
+for _ in range(2):
+    while set(server) <= set(listeners()): time.sleep(0.005)
+    before = node()
+    with socket.create_connection(("127.0.0.1", 8000)) as s: reply = s.recv(9).decode()
+    server = listeners(); print(before, node(), reply)'`)
+	c.WaitOutput(2, "cat /srv/client", "ready")
+	c.Script(1, "ssi drain 2")
+	c.WaitMatch(1, "cat /srv/client", "^ready\n2 1 reply\n$")
+	c.Script(1, "ssi undrain 2")
+	c.WaitMatch(1, "cat /srv/client", "^ready\n2 1 reply\n1 2 reply\n$")
+	c.Script(1, `/usr/bin/python3 -c 'import socket; socket.create_server(("127.0.0.1", 8000))'`) // the port is free
 }
 
 // TestDaemonFollowsItsJob: a daemon that an adopted job starts has a PID of the host, but belongs to the job's home.

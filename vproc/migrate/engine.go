@@ -140,6 +140,9 @@ func (eng *Engine) Served(drained bool) []string {
 	return eng.steering.Served(drained)
 }
 
+// ReleasePorts is steer.Steering.ReleasePorts.
+func (eng *Engine) ReleasePorts() { eng.steering.ReleasePorts() }
+
 // Resumable reports whether no process is arriving and no post-copy is in progress.
 func (eng *Engine) Resumable() bool {
 	eng.c.Lock.Lock()

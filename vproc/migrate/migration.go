@@ -142,7 +142,7 @@ func (m *source) prepare(eng *Engine) (err error) {
 		return err
 	}
 	m.files.Cache, m.files.Detach = m.Call != nil && m.Call.Perf, m.Job || m.recalled != 0
-	m.files.Addresses = m.Addresses
+	m.files.Addresses, m.files.HoldPorts = m.Addresses, m.HoldPorts && m.By.Root()
 	return nil
 }
 

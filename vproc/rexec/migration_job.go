@@ -135,6 +135,11 @@ func (s *Server) Served(ctx context.Context) (what []string, err error) {
 	return what, err
 }
 
+// ReleasePorts is migrate.Engine.ReleasePorts.
+func (s *Server) ReleasePorts(ctx context.Context) error {
+	return s.askRexecd(ctx, protocol.ConnReleasePorts, 0, nil, new(any))
+}
+
 // askRexecd sends a request unless that is nil, and reads the reply. It does nothing if rexecd is of an earlier
 // release.
 func (s *Server) askRexecd(ctx context.Context, connType byte, node id.Node, request, reply any) error {

@@ -130,13 +130,12 @@ func (s *State) SetV6Only() {
 	}), 0, &Option{Level: unix.SOL_IPV6, Name: unix.IPV6_V6ONLY, Value: []byte{1, 0, 0, 0}})
 }
 
-// Make makes the result of Open the socket. It sends nothing but a SYN until Start, and may be closed until then.
+// Make makes the result of Open the socket. It sends nothing until Start, and may be closed until then.
 func (s *State) Make(fd int) error {
 	if err := s.make(fd); err != nil || !s.Connecting {
 		return err
 	}
-	// The addresses work. Start connects again, because the pauses between SYNs would grow during a long restore.
-	return sys.Disconnect(fd)
+	return endTrialConnect(fd)
 }
 
 func (s *State) make(fd int) error {
@@ -202,7 +201,7 @@ func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
 	case s.Connecting:
-		err = beginConnect(fd, remote)
+		err = trialConnect(fd, remote)
 	case remote.Port() != 0:
 		err = unix.Connect(fd, SockaddrOf(remote))
 	}

@@ -153,6 +153,26 @@ func (s *State) lookAtConnecting(fd int) error {
 	return nil
 }
 
+// trialConnect checks, without a packet, that a socket can connect from its address. Only Start sends the SYN, because
+// the pauses between retransmissions would grow during a long restore.
+func trialConnect(fd int, remote netip.AddrPort) error {
+	r := &repair{fd: fd}
+	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_ON))
+	r.do("connect to "+remote.String(), func() error { return unix.Connect(fd, SockaddrOf(remote)) })
+	return r.err
+}
+
+// endTrialConnect undoes trialConnect. The socket keeps its port.
+func endTrialConnect(fd int) error {
+	r := &repair{fd: fd}
+	r.do("disconnect", func() error { return sys.Disconnect(fd) })
+	r.set(unix.TCP_REPAIR_QUEUE, int32(sendQueue))
+	r.set(unix.TCP_QUEUE_SEQ, uint32(0)) // so that connect(2) chooses a new one
+	r.set(unix.TCP_REPAIR_QUEUE, int32(noQueue))
+	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_OFF_NO_WP))
+	return r.err
+}
+
 // beginConnect sends a SYN, unless an earlier call has, and does not wait for the answer.
 func beginConnect(fd int, remote netip.AddrPort) error {
 	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)

@@ -25,6 +25,8 @@ type Departure struct {
 	// Addresses will follow the process to its target. Its sockets on them, and on all addresses, are detached even
 	// without Detach. The caller keeps this node from resetting their peers.
 	Addresses []netip.Addr
+	// HoldPorts makes clients wait at the ports of the detached listeners, until Steering.ReleasePorts.
+	HoldPorts bool
 
 	s          *Steering
 	pid, pidfd int
@@ -181,6 +183,9 @@ func (d *Departure) endSockets(left bool) {
 			l.Mute(l.fd)
 			if s.forget(l.flow); l.Listens {
 				s.lingerPort(l.flow)
+			}
+			if l.Listens && d.HoldPorts {
+				s.holdPort(l.flow, d.to)
 			}
 			_ = unix.Close(l.fd)
 		case l.guest != nil:

@@ -33,7 +33,9 @@ func CheckGroup(departures ...*Departure) error {
 	for _, d := range departures {
 		for _, l := range d.sockets {
 			var err error
-			if l.taken && l.Detached && l.flow.peerOnOwner() {
+			if l.Connecting && d.followsListener(l.flow) {
+				continue
+			} else if l.taken && l.Detached && l.flow.peerOnOwner() {
 				err = l.checkPeer(group)
 			} else if l.taken && l.mayHaveSiblings() && (l.SharesPort() || l.Sibling || len(l.members) > 1) {
 				err = l.checkRivals(inodes)

@@ -9,11 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/internal/id"
 	"ssi/internal/retry"
-	"ssi/internal/sockmark"
 	"ssi/vproc/socket"
 )
 
@@ -146,13 +143,10 @@ func (s *Steering) lingerPort(f flow) {
 	if !f.Local.addr().IsUnspecified() || s.lingering[f.Local.Port] != nil || len(virtualAddresses()) == 0 {
 		return
 	}
-	fd, err := socket.Guard(f.Local.addrPort())
-	if err != nil {
-		s.c.Log.Warn("clients may be refused while a listener moves", "op", "steer", "port", f.Local.Port, "err", err)
+	guard := s.guardPort(f)
+	if guard == nil {
 		return
 	}
-	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, sockmark.Elsewhere) // Guard needs the same capability
-	guard := os.NewFile(uintptr(fd), "placeholder")
 	s.lingering[f.Local.Port] = guard
 	s.wg.Go(func() {
 		_ = retry.Pause(s.ctx, lingerTime) // the daemon ends

@@ -10,22 +10,23 @@ import (
 // Connection types. A connection to rexecd starts with its type (1 byte) and a node number (2 bytes). The comments say
 // which node that is, and what follows.
 const (
-	ConnControl     = 'C' // this node; control messages in both directions
-	ConnCommand     = 'R' // the caller's node; see ReadOpening
-	ConnMigration   = 'M' // the source; a migration stream
-	ConnRecall      = 'B' // only for direct streams: a ConnMigration that a drained node accepts too
-	ConnOrder       = 'O' // the target; migration orders
-	ConnShrink      = 'S' // unused; a request to turn a caller into a surrogate
-	ConnLocks       = 'K' // the command's node; a KindLocks frame with the Session of a caller with locks
-	ConnGuestTunnel = 'G' // the peer; a packet tunnel that the peer opened
-	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
-	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
-	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
-	ConnUrings      = 'U' // only for direct streams: the source; see migrate.Engine.prepareUrings
-	ConnAdoption    = 'A' // unused; an adoption.Request and its reply, as JSON
-	ConnServed      = 'V' // this node if it is drained, else 0; the reply is migrate.Engine.Served as JSON
-	ConnCheckpoint  = 'J' // unused; an order to save or restart a job
-	ConnDirect      = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
+	ConnControl      = 'C' // this node; control messages in both directions
+	ConnCommand      = 'R' // the caller's node; see ReadOpening
+	ConnMigration    = 'M' // the source; a migration stream
+	ConnRecall       = 'B' // only for direct streams: a ConnMigration that a drained node accepts too
+	ConnOrder        = 'O' // the target; migration orders
+	ConnShrink       = 'S' // unused; a request to turn a caller into a surrogate
+	ConnLocks        = 'K' // the command's node; a KindLocks frame with the Session of a caller with locks
+	ConnGuestTunnel  = 'G' // the peer; a packet tunnel that the peer opened
+	ConnOwnerTunnel  = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
+	ConnPageServer   = 'L' // the peer; a page stream that the peer opened
+	ConnPageClient   = 'P' // the peer; the page stream requested by MsgOpenPages
+	ConnUrings       = 'U' // only for direct streams: the source; see migrate.Engine.prepareUrings
+	ConnAdoption     = 'A' // unused; an adoption.Request and its reply, as JSON
+	ConnServed       = 'V' // this node if it is drained, else 0; the reply is migrate.Engine.Served as JSON
+	ConnReleasePorts = 'H' // unused; calls migrate.Engine.ReleasePorts, and the reply is null as JSON
+	ConnCheckpoint   = 'J' // unused; an order to save or restart a job
+	ConnDirect       = 'D' // unused; one byte with the descriptor of a TCP connection from another node's rexecd
 
 	ConnSocketCall = usock.ForErrand // unused; a socket call from iod
 )
