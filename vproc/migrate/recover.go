@@ -227,7 +227,7 @@ func (m *source) notePrecopy(eng *Engine) error {
 func (eng *Engine) finishSource(m *interrupted, sockets *steer.Departure) {
 	err := eng.withParked(m, func(p *inject.Process, parked bool) {
 		if parked && m.Precopy {
-			for _, fd := range proc.DescriptorsOf(int(p.PID), "anon_inode:[userfaultfd]") {
+			for _, fd := range proc.DescriptorsOf(p.PID, "anon_inode:[userfaultfd]") {
 				_, _ = p.Main().Call("close", unix.SYS_CLOSE, fd) // fails only if the process was killed
 			}
 		}
