@@ -182,6 +182,8 @@ func (s *State) make(fd int) error {
 func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	if s.Connection != nil {
 		return s.Connection.make(fd, local, remote)
+	} else if s.Connecting {
+		return trialConnect(fd, local, remote)
 	}
 	if !s.UDP() || !s.Detached {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // its connections may be there already
@@ -200,8 +202,6 @@ func (s *State) attach(fd int, local, remote netip.AddrPort) error {
 	case err != nil:
 	case s.Listens:
 		err = unix.Listen(fd, int(s.Backlog))
-	case s.Connecting:
-		err = trialConnect(fd, remote)
 	case remote.Port() != 0:
 		err = unix.Connect(fd, SockaddrOf(remote))
 	}

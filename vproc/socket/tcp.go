@@ -155,10 +155,9 @@ func (s *State) lookAtConnecting(fd int) error {
 
 // trialConnect checks, without a packet, that a socket can connect from its address. Only Start sends the SYN, because
 // the pauses between retransmissions would grow during a long restore.
-func trialConnect(fd int, remote netip.AddrPort) error {
-	r := &repair{fd: fd}
-	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_ON))
-	r.do("connect to "+remote.String(), func() error { return unix.Connect(fd, SockaddrOf(remote)) })
+func trialConnect(fd int, local, remote netip.AddrPort) error {
+	r := &repair{fd: fd, err: Deafen(fd)}
+	r.connect(local, remote, 1, 1)
 	return r.err
 }
 

@@ -331,6 +331,8 @@ func TestConnectingSocketResumesAtOnce(t *testing.T) {
 	before, err := unix.Getsockname(client)
 	testkit.Must(t, err)
 	enterTarget(t)
+	other := newSocket(t, unix.AF_INET, unix.SOCK_STREAM, 0) // has the port, as a closed connection may
+	testkit.Must(t, unix.Bind(other, before))
 	testkit.Must(t, j.restore())
 	j.end(true)
 	client, listener = j.fds[0], j.fds[1]
