@@ -90,8 +90,7 @@ type pass struct {
 
 	waiting []api.Job           // the servers of the last survey that have not moved
 	servers map[id.Node]id.Node // where the servers of each home node are; nil before findServers
-	// holdsPorts says that servers which move leave their ports held, and hasHeld that one has. See holdPorts.
-	holdsPorts, hasHeld bool
+	holds   bool                // see holdPorts
 
 	lastTarget id.Node          // of the last job that has moved
 	objects    map[string]error // the outcomes of moveObjects, by name
@@ -390,10 +389,8 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 		job.Addresses = nil
 	}
 	var done api.Migrated
-	hold := p.holdsPorts && adopt && job.Server && from == p.node
-	p.hasHeld = p.hasHeld || hold
 	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, Addresses: job.Addresses,
-		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun, HoldPorts: hold}, &done)
+		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun, HoldPorts: p.holds && from == p.node}, &done)
 	if err == nil && len(done.With) > 0 {
 		p.Moved(Move{job, done.With})
 	}

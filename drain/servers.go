@@ -28,16 +28,16 @@ func isServer(job api.Job) bool {
 const releaseTimeout = 10 * time.Second
 
 // holdPorts makes the clients of a server that moves wait for their own migration, instead of being refused, until
-// release is called. That may be called again.
+// release is called. That may be called again, and also frees the ports of an earlier pass that was killed.
 func (p *pass) holdPorts(ctx context.Context) (release func()) {
-	p.holdsPorts = !p.DryRun
+	p.holds = !p.DryRun
 	return func() {
-		if p.hasHeld {
+		if p.holds {
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 			defer cancel()
 			_ = p.Call(ctx, api.MethodReleasePorts, api.ReleasePorts{Node: p.node}, nil)
 		}
-		p.holdsPorts, p.hasHeld = false, false
+		p.holds = false
 	}
 }
 

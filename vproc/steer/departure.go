@@ -182,10 +182,7 @@ func (d *Departure) endSockets(left bool) {
 		case l.Detached:
 			l.Mute(l.fd)
 			if s.forget(l.flow); l.Listens {
-				s.lingerPort(l.flow)
-			}
-			if l.Listens && d.HoldPorts {
-				s.holdPort(l.flow, d.to)
+				d.holdPort(l.flow)
 			}
 			_ = unix.Close(l.fd)
 		case l.guest != nil:

@@ -93,8 +93,7 @@ func (s *Steering) forget(f flow) {
 func (a *Arrival) settle(in *arriving, source id.Node) error {
 	if in.Listens {
 		a.s.mu.Lock()
-		a.s.endLinger(in.flow.Local.Port)
-		a.s.releasePorts(func(f flow) bool { return f.Local.Port == in.flow.Local.Port })
+		a.s.freePort(in.flow.Local.Port)
 		a.s.mu.Unlock()
 	}
 	err := a.s.checkPortUnshared(in, source)

@@ -27,7 +27,7 @@
 //	quiet.go                        waiting for a process to accept its pending connections
 //	pending.go                      a job's TCP connections that are still not accepted
 //	detach.go                       sockets that need no owner afterwards
-//	held_ports.go                   the ports of a server whose clients have yet to follow it
+//	held_ports.go                   the ports of listeners that have just left for good
 //	mirror.go                       guests' listeners on the host's loopback
 //	virtual.go                      connections and listeners of the virtual addresses, when their node is drained
 //	reboot.go                       routes across a reboot of the owner

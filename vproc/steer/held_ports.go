@@ -14,62 +14,87 @@ import (
 	"ssi/vproc/socket"
 )
 
-// A drain moves a server before the jobs that may connect to it at 127.0.0.1. Meanwhile the source holds the server's
-// ports and ignores SYNs, so a client waits instead of being refused. Its socket can then migrate to the server's
-// node, where it connects. See docs/decisions/0108-detached-sockets.md.
+// The source holds the port of a detached listener for a while and ignores SYNs, so that two kinds of clients wait
+// instead of being refused.
+//
+// Those of a virtual address repeat their SYNs, which reach the new node once the director knows of it.
+//
+// A drain moves a server before the jobs that may connect to it at 127.0.0.1. The connecting socket of such a job
+// migrates to the server's node, and connects there. See docs/decisions/0108-detached-sockets.md.
+//
+// The methods of this file require Steering.mu, unless they are exported or say otherwise.
 
-// maxHoldTime is how long a port is held if ReleasePorts is never called.
-const maxHoldTime = 5 * time.Minute
+const (
+	// directorTime is how long a port is held while the director learns of the listener's new node.
+	directorTime = 3 * time.Second
+	// maxHoldTime is how long a port is held for other jobs if ReleasePorts is never called.
+	maxHoldTime = 5 * time.Minute
+)
 
 // heldPort stands for a detached listener that has left.
 type heldPort struct {
 	guard *os.File
 	to    id.Node
-	stop  context.CancelFunc // ends the goroutine that waits for maxHoldTime
+	stop  context.CancelFunc // ends expireHold
+
+	forDirector, forJobs bool // the port is freed when both are false
 }
 
-// guardPort returns a listener that ignores SYNs, or nil. It must be called before the program's listener is closed.
-func (s *Steering) guardPort(f flow) *os.File {
+// holdPort holds the port of a listener that has left, if anybody needs that. The listener must still be open.
+func (d *Departure) holdPort(f flow) {
+	s := d.s
+	held := &heldPort{to: d.to, forJobs: d.HoldPorts && f.detachable(),
+		forDirector: f.Local.addr().IsUnspecified() && len(virtualAddresses()) > 0}
+	if !held.forDirector && !held.forJobs || s.heldPorts[f] != nil {
+		return
+	}
 	fd, err := socket.Guard(f.Local.addrPort())
 	if err != nil {
 		s.c.Log.Warn("clients may be refused while a listener moves", "op", "steer", "port", f.Local.Port, "err", err)
-		return nil
+		return
 	}
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, sockmark.Elsewhere) // Guard needs the same capability
-	return os.NewFile(uintptr(fd), "placeholder")
+	ctx, stop := context.WithCancel(s.ctx)
+	held.guard, held.stop, s.heldPorts[f] = os.NewFile(uintptr(fd), "placeholder"), stop, held
+	s.wg.Go(func() { s.expireHold(ctx, held) })
 }
 
-// holdPort holds the port of a listener that has left for a node. The lock is held.
-func (s *Steering) holdPort(f flow, to id.Node) {
-	if !f.detachable() || s.heldPorts[f] != nil {
-		return
-	}
-	guard := s.guardPort(f)
-	if guard == nil {
-		return
-	}
-	ctx, stop := context.WithCancel(s.ctx)
-	held := &heldPort{guard, to, stop}
-	s.heldPorts[f] = held
-	s.wg.Go(func() {
-		_ = retry.Pause(ctx, maxHoldTime) // the port is released, or the daemon ends
+// expireHold ends the reasons for holding a port, each at its time or when ctx ends. It takes the lock.
+func (s *Steering) expireHold(ctx context.Context, held *heldPort) {
+	end := func(reason *bool, after time.Duration) {
+		_ = retry.Pause(ctx, after) // the port was freed, or the daemon ends
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.releasePorts(func(f flow) bool { return s.heldPorts[f] == held })
-	})
+		*reason = false
+		s.freeUnneededPorts()
+	}
+	end(&held.forDirector, directorTime)
+	end(&held.forJobs, maxHoldTime-directorTime)
 }
 
-// ReleasePorts frees the ports that are held for Departure.HoldPorts.
+// ReleasePorts ends the effect of Departure.HoldPorts.
 func (s *Steering) ReleasePorts() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.releasePorts(func(flow) bool { return true })
+	for _, held := range s.heldPorts {
+		held.forJobs = false
+	}
+	s.freeUnneededPorts()
 }
 
-// releasePorts frees some of the held ports. The lock is held.
-func (s *Steering) releasePorts(selected func(flow) bool) {
+// freePort frees a port for a listener that arrives.
+func (s *Steering) freePort(port uint16) {
 	for f, held := range s.heldPorts {
-		if selected(f) {
+		if f.Local.Port == port {
+			held.forDirector, held.forJobs = false, false
+		}
+	}
+	s.freeUnneededPorts()
+}
+
+func (s *Steering) freeUnneededPorts() {
+	for f, held := range s.heldPorts {
+		if !held.forDirector && !held.forJobs {
 			held.stop()
 			_ = held.guard.Close()
 			delete(s.heldPorts, f)
@@ -77,7 +102,18 @@ func (s *Steering) releasePorts(selected func(flow) bool) {
 	}
 }
 
-// followsListener reports whether a connecting socket migrates to the node to which its listener has gone.
+// holdsPortForDirector reports whether the director may still send new clients of a listener to this node.
+func (s *Steering) holdsPortForDirector() bool {
+	for _, held := range s.heldPorts {
+		if held.forDirector {
+			return true
+		}
+	}
+	return false
+}
+
+// followsListener reports whether a connecting socket migrates to the node to which its listener has gone. It takes
+// the lock.
 func (d *Departure) followsListener(client flow) bool {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()

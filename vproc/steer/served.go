@@ -39,7 +39,7 @@ func (s *Steering) Served(drained bool) (what []string) {
 	}
 	if directed > 0 {
 		what = append(what, fmt.Sprintf("%d connections of migrated processes to a virtual address", directed))
-	} else if drained && len(s.lingering) > 0 {
+	} else if drained && s.holdsPortForDirector() {
 		what = append(what, "the port of a listener that has just moved")
 	}
 	if unsaved > 0 {

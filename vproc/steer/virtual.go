@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"ssi/internal/id"
-	"ssi/internal/retry"
 	"ssi/vproc/socket"
 )
 
@@ -21,12 +20,8 @@ import (
 //
 // The methods of this file require Steering.mu, unless they say otherwise.
 
-const (
-	// lingerTime is how long the port of a detached listener ignores SYNs, while the director learns of its new node.
-	lingerTime = 3 * time.Second
-	// redirectTime is how long a connection that waits for the director cannot migrate.
-	redirectTime = 30 * time.Second
-)
+// redirectTime is how long a connection that waits for the director cannot migrate.
+const redirectTime = 30 * time.Second
 
 // redirect is the state of a connection that was handed over.
 type redirect struct {
@@ -135,30 +130,4 @@ func (s *Steering) sendKeepalive(r *route, ack packet) {
 	binary.BigEndian.PutUint32(p.inner[4:], binary.BigEndian.Uint32(p.inner[4:])-1)
 	p.setChecksum()
 	s.transmit(p)
-}
-
-// lingerPort keeps the port of a detached listener from refusing the director's clients. They repeat their SYNs, which
-// then reach the new node. It must be called before the listener is closed.
-func (s *Steering) lingerPort(f flow) {
-	if !f.Local.addr().IsUnspecified() || s.lingering[f.Local.Port] != nil || len(virtualAddresses()) == 0 {
-		return
-	}
-	guard := s.guardPort(f)
-	if guard == nil {
-		return
-	}
-	s.lingering[f.Local.Port] = guard
-	s.wg.Go(func() {
-		_ = retry.Pause(s.ctx, lingerTime) // the daemon ends
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.lingering[f.Local.Port] == guard {
-			s.endLinger(f.Local.Port)
-		}
-	})
-}
-
-func (s *Steering) endLinger(port uint16) {
-	_ = s.lingering[port].Close() // if there is one
-	delete(s.lingering, port)
 }
