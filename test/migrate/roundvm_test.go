@@ -72,7 +72,7 @@ func askVirtual(t *testing.T, outside *vm.Netns) (stop func()) {
 		g.Go(func() {
 			defer client.CloseIdleConnections()
 			requests, longest := 0, time.Duration(0)
-			for ; retry.Pause(ctx, time.Second/2) == nil; requests++ {
+			for ; retry.Pause(ctx, time.Second) == nil; requests++ {
 				began := time.Now()
 				reply, err := client.Get("http://" + roundVIP + ":8080/")
 				if err == nil {
@@ -135,7 +135,9 @@ func TestMachinesRollingReboot(t *testing.T) {
 	}
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
 	const round = "PAUSE=6 ssi onnode 2 sh /srv/round.sh " // emulation is 30 to 50 times slower than a lab
-	m.Must(m.First, "install -d -o nobody /srv/w; "+round+"start")
+	// On one node, all users of loopback would migrate as one job. On a slow host, its pause exceeds their timeouts.
+	m.Must(m.First, "install -d -o nobody /srv/w; PAUSE=6 ssi onnode 3 sh /srv/round.sh database")
+	m.Must(m.First, round+"start")
 	m.WaitOutput(m.First, harness.SlowPoll+round+"ready", "all work")
 	m.Must(m.First, round+"list >/srv/before")
 	m.Must(m.First, `printf '[cvip]\naddress = ["`+roundVIP+`"]\n' >>/etc/ssi/ssi.toml; ssi reload; ssi port add 8080`)

@@ -1,13 +1,14 @@
 # round.sh runs ordinary programs with their default settings in /srv/w, as the user nobody.
 #
-#	start    starts them, and those of /srv/jobs. Each does some work, and then sleeps for $PAUSE seconds
+#	database starts PostgreSQL and pgbench, on any node
+#	start    starts the others, and those of /srv/jobs. Each does some work, and then sleeps for $PAUSE seconds
 #	ready    prints "all work" once they do
 #	list     lists the processes and the shared memory that last until "finish"
 #	finish   tells them to write their results to *.out and to exit
 #	results  prints the results and the errors
 set -e
 cd /srv/w
-export HOME=$PWD SHELL=/bin/sh PAUSE=${PAUSE:-0.1} PGHOST=localhost PGDATABASE=postgres
+export HOME=$PWD SHELL=/bin/sh PAUSE=${PAUSE:-0.1} PGHOST=/tmp PGDATABASE=postgres
 PATH=$(ls -d /usr/lib/postgresql/*/bin | tail -1):/usr/sbin:$PATH
 if [ "$(id -u)" = 0 ]; then exec setpriv --reuid=65534 --regid=65534 --clear-groups sh "$0" "$@"; fi
 
@@ -63,15 +64,17 @@ start_database() {
 	# Only the user postgres may write to Debian's directory for the socket.
 	pg_ctl -s -D db -l db.log -o '-k /tmp' start </dev/null
 	pgbench -iq 2>/dev/null
-	job pgbench pgbench -c 2 -R "$(awk "BEGIN { print 2 / $PAUSE }")" -T 30000
+	setsid -f pgbench -h localhost -c 2 -R "$(awk "BEGIN { print 2 / $PAUSE }")" -T 30000 </dev/null >pgbench.out 2>&1
 }
 
 transactions() { psql -Atc 'select count(*) from pgbench_history'; }
 
 case $1 in
+database)
+	start_database
+	;;
 start)
 	. /srv/jobs
-	start_database
 	start_terminals
 	job java java -cp /srv Count
 	start_web
