@@ -50,7 +50,7 @@ func TestRollingReboot(t *testing.T) {
 	}
 	c.Script(1, "install -d -o nobody /srv/w")
 	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
-	c.Script(2, "sh /srv/round.sh database; sh /srv/round.sh start")
+	c.Script(2, "for step in initdb database start; do sh /srv/round.sh $step || exit; done")
 	c.WaitOutput(2, "sh /srv/round.sh ready", "all work")
 	before := c.Script(2, "sh /srv/round.sh list")
 

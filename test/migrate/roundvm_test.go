@@ -50,6 +50,17 @@ func addNode(t *testing.T, root string) error {
 	return nil
 }
 
+// addDatabase creates the round's database in a root, which would take an emulated machine minutes.
+func addDatabase(root string) error {
+	out, err := exec.Command("unshare", "--mount", "--ipc", "--net", "--pid", "--fork", "sh", "-ec", `cd "$0"
+mount --rbind /dev dev; mount -t tmpfs none dev/shm; mount -t tmpfs none tmp
+chroot . sh -ec 'install -d -o nobody /srv/w; sh /srv/round.sh initdb'`, root).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("create the database: %w: %s", err, out)
+	}
+	return nil
+}
+
 // roundVIP is the virtual address of the round.
 const roundVIP = "10.55.0.50"
 
@@ -125,7 +136,9 @@ func TestMachinesRollingReboot(t *testing.T) {
 	older, newer := vmtest.OlderKernel(t), vmtest.CloudKernel(t)
 	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Direct: true, Unencrypted: true, Count: 3, Voters: 3,
 		Kernel: vmtest.OlderKernel, ExtraPackages: roundPackages, Files: roundFiles(t),
-		Prepare: func(root string) error { return errors.Join(addKernel(t, root, newer), addNode(t, root)) }})
+		Prepare: func(root string) error {
+			return errors.Join(addKernel(t, root, newer), addNode(t, root), addDatabase(root))
+		}})
 	reboots := func(s *vm.Spec) { s.Reboot, s.Memory = true, 2048 }
 	m.First = m.StartInstalled("first", 1, disk, reboots)
 	m.InitClusterInCFS()
@@ -136,7 +149,7 @@ func TestMachinesRollingReboot(t *testing.T) {
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
 	const round = "PAUSE=6 ssi onnode 2 sh /srv/round.sh " // emulation is 30 to 50 times slower than a lab
 	// On one node, all users of loopback would migrate as one job. On a slow host, its pause exceeds their timeouts.
-	m.Must(m.First, "install -d -o nobody /srv/w; PAUSE=6 ssi onnode 3 sh /srv/round.sh database")
+	m.Must(m.First, "PAUSE=6 ssi onnode 3 sh /srv/round.sh database")
 	m.Must(m.First, round+"start")
 	m.WaitOutput(m.First, harness.SlowPoll+round+"ready", "all work")
 	m.Must(m.First, round+"list >/srv/before")

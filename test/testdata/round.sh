@@ -1,5 +1,6 @@
 # round.sh runs ordinary programs with their default settings in /srv/w, as the user nobody.
 #
+#	initdb   creates the database
 #	database starts PostgreSQL and pgbench, on any node
 #	start    starts the others, and those of /srv/jobs. Each does some work, and then sleeps for $PAUSE seconds
 #	ready    prints "all work" once they do
@@ -59,17 +60,27 @@ while not os.path.exists("go"):
 print(len(answers), "connection")'
 }
 
-start_database() {
+# Only the user postgres may write to Debian's directory for the socket.
+start_postgres() { pg_ctl -s -D db -l db.log -o "-k /tmp $*" start </dev/null; }
+
+create_database() {
 	initdb -N db >/dev/null
-	# Only the user postgres may write to Debian's directory for the socket.
-	pg_ctl -s -D db -l db.log -o '-k /tmp' start </dev/null
+	start_postgres -h "''"
 	pgbench -iq 2>/dev/null
+	pg_ctl -s -D db stop
+}
+
+start_database() {
+	start_postgres
 	setsid -f pgbench -h localhost -c 2 -R "$(awk "BEGIN { print 2 / $PAUSE }")" -T 30000 </dev/null >pgbench.out 2>&1
 }
 
 transactions() { psql -Atc 'select count(*) from pgbench_history'; }
 
 case $1 in
+initdb)
+	create_database
+	;;
 database)
 	start_database
 	;;
