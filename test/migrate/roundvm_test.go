@@ -147,6 +147,8 @@ func TestMachinesRollingReboot(t *testing.T) {
 		m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d %s", n, harness.RootTypeCommand), "fuse.cfs")
 	}
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
+	// The kernel hashes the files without yielding the CPU. Beside the jobs, that can outlast an emulated node's lease.
+	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
 	const round = "PAUSE=6 ssi onnode 2 sh /srv/round.sh " // emulation is 30 to 50 times slower than a lab
 	// On one node, all users of loopback would migrate as one job. On a slow host, its pause exceeds their timeouts.
 	m.Must(m.First, "PAUSE=6 ssi onnode 3 sh /srv/round.sh database")
@@ -159,7 +161,6 @@ func TestMachinesRollingReboot(t *testing.T) {
 		"routes 3")
 	defer askVirtual(t, m.Netns("ic", "eth0", "10.55.0.200/24"))()
 
-	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
 	var log string
 	for _, kernel := range []string{newer.Version, older.Version} {
 		log += rollMachines(m, kernel)
