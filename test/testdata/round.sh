@@ -68,6 +68,7 @@ create_database() {
 	start_postgres -h "''"
 	pgbench -iq 2>/dev/null
 	pg_ctl -s -D db stop
+	rm db.log # "finish" would take the shutdown for an error
 }
 
 start_database() {
