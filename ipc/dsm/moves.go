@@ -24,6 +24,9 @@ import (
 // moveTime is how long an object is held for a move, and how long the home waits for one to end.
 const moveTime = 10 * time.Minute
 
+// untracedTime is how long the result of checkUntraced is reused while the object is held.
+const untracedTime = 2 * time.Second
+
 // lease is an object that is held for a move.
 type lease struct {
 	o      *Object
@@ -76,12 +79,7 @@ func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMe
 		return held, err
 	}
 	if o.State().Native { // else the process would get SIGBUS when it has moved
-		for pid := range o.Users() {
-			if tracer := tracerOf(pid); tracer != 0 && !isOurs(tracer) {
-				err = fmt.Errorf("process %d shares the memory and is being traced", pid)
-			}
-		}
-		err = errors.Join(err, sys.ServesFaults())
+		err = errors.Join(err, o.checkUntraced(), sys.ServesFaults())
 	}
 	s.mu.Lock()
 	defer s.unlock()
@@ -90,6 +88,25 @@ func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMe
 		return held, err
 	}
 	return s.lend(o, false), nil
+}
+
+// checkUntraced fails if a user of a native object cannot be registered, because another program traces it. The check
+// reads the mappings of all processes, so the members of a group, which hold the object one after another, share one.
+func (o *Object) checkUntraced() error {
+	o.s.mu.Lock()
+	checked := o.leases > 0 && time.Since(o.untraced) < untracedTime
+	if o.s.unlock(); checked {
+		return nil
+	}
+	for pid := range o.Users() {
+		if tracer := tracerOf(pid); tracer != 0 && !isOurs(tracer) {
+			return fmt.Errorf("process %d shares the memory and is being traced", pid)
+		}
+	}
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	o.untraced = time.Now()
+	return nil
 }
 
 func (s *Service) holdMemory(ctx context.Context, p api.HeldMemory) (held api.HeldMemory, err error) {

@@ -62,6 +62,7 @@ type Object struct {
 	joins                   []id.Node          // that wait for it
 	holds                   int                // keep it from becoming native
 	used                    time.Time
+	untraced                time.Time // when checkUntraced last succeeded
 	contended               time.Time // when a thread was last seen waiting for a robust mutex in it
 }
 

@@ -116,3 +116,18 @@ sleeps() { ssi localview awk '/^voluntary/ { print $2 }' /proc/$held/status; }
 began=$(date +%s) before=$(sleeps); migrate -j 1 $(cat /srv/job) >/dev/null
 woken=$(($(sleeps) - before)); [ $woken -lt $((40 + 5 * ($(date +%s) - began))) ] || echo $woken`, "^$")
 }
+
+// TestSharerIsTraced: a process cannot leave shared memory behind while a debugger traces its other user. An earlier
+// check that has succeeded does not count.
+func TestSharerIsTraced(t *testing.T) {
+	t.Parallel()
+	testkit.Program(t, "strace")
+	c := harness.StartOneRoot(t, 2)
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import ctypes, os, signal
+c = ctypes.CDLL(None); c.shmat(c.shmget(0, 4096, 0o600), None, 0); input()
+if not (child := os.fork()): os.closerange(0, 3); signal.pause()
+print(child); input(); os.kill(child, 9)'
+child=$(ask); migrate -n 2 $P >/dev/null
+strace -qqo /dev/null -p $child 3>&- 4<&- & while grep -q 'TracerPid:.0' /proc/$child/status; do :; done
+migrate 2 $P 2>&1; echo >&3; end`, "^migrate: .*shares the memory and is being traced.*\nstatus 0\n$")
+}
