@@ -390,7 +390,8 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 	}
 	var done api.Migrated
 	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, Addresses: job.Addresses,
-		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun, HoldPorts: p.holds && from == p.node}, &done)
+		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun,
+		HoldPorts: p.holds && from == p.node}, &done)
 	if err == nil && len(done.With) > 0 {
 		p.Moved(Move{job, done.With})
 	}
