@@ -12,10 +12,10 @@ import (
 
 // Leave takes this node out of the cluster in order and returns when the others
 // know, or with ctx. The node serves no more then; Run goes on until its own
-// context ends.
-func (c *Cluster) Leave(ctx context.Context, cause string) error {
+// context ends. See core.Core.Leave for reboots.
+func (c *Cluster) Leave(ctx context.Context, cause string, reboots bool) error {
 	c.leaving.Store(true)
-	if err := c.run(ctx, func() { c.core.Leave(cause) }); err != nil {
+	if err := c.run(ctx, func() { c.core.Leave(cause, reboots) }); err != nil {
 		return fmt.Errorf("leave the cluster: %w", err)
 	}
 	if _, err := c.status.Wait(ctx, func(s core.Status) bool { return s.Left }); err != nil {

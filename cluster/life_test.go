@@ -171,7 +171,7 @@ func TestThreeNodes(t *testing.T) {
 	if first != 1 {
 		t.Fatalf("node %d leads; the founder should", first)
 	}
-	testkit.Must(t, all[0].c.Leave(all[0].ctx(), "holiday"))
+	testkit.Must(t, all[0].c.Leave(all[0].ctx(), "holiday", false))
 	if got := all[0].c.Serving().Load(); got.OK {
 		t.Error("a node that left serves")
 	}

@@ -11,6 +11,7 @@ import (
 	"ssi/cluster"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
+	"ssi/internal/sys"
 	"ssi/vproc/spawn"
 )
 
@@ -104,7 +105,14 @@ func (a *assembly) leave(ctx context.Context) error {
 			return fmt.Errorf("the node stays in the cluster: %s: %w", p.Name, err)
 		}
 	}
-	return a.cluster.Leave(ctx, "orderly shutdown")
+	return a.cluster.Leave(ctx, "orderly shutdown", a.returnsWithState())
+}
+
+// returnsWithState reports whether the machine is rebooting, and will still have its copy of the cluster state.
+func (a *assembly) returnsWithState() bool {
+	ending := keeper.Begun()
+	diskless := keeper.OnMachine() && sys.InMemory(a.cfg.StateDir) // the tmpfs of a lab outlasts a reboot
+	return (ending == keeper.Reboot || ending == keeper.Kexec) && !diskless
 }
 
 // serveLocal answers the local socket until ctx ends.

@@ -218,7 +218,7 @@ func (w *chaos) fault() {
 			return
 		}
 		w.trace("n%d leaves", n.num)
-		n.do(func() { n.core.Leave("test") })
+		n.do(func() { n.core.Leave("test", n.life%2 == 0) })
 		life := n.life
 		w.After(time.Duration(r.Int64N(int64(4*time.Second))), func() {
 			if n.life == life {

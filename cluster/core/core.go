@@ -79,6 +79,7 @@ type Core struct {
 	leaving    bool
 	full       bool // see SetFull
 	leaveCause string
+	reboots    bool // see Leave
 	ownOpen    bool // a command of this Core's own is open
 	opened     bool // a command of this process in this life was carried out
 
@@ -295,10 +296,10 @@ func (c *Core) Wake() time.Duration {
 
 // Leave begins the orderly departure of this node: it stops serving now, and
 // Status.Left tells when the cluster has let it go. The caller decides how long
-// it waits for that.
-func (c *Core) Leave(cause string) {
+// it waits for that. reboots says that the node will return with its log; see keepsVote.
+func (c *Core) Leave(cause string, reboots bool) {
 	if !c.leaving {
-		c.leaving, c.leaveCause, c.serveUntil = true, cause, 0
+		c.leaving, c.leaveCause, c.reboots, c.serveUntil = true, cause, reboots, 0
 		c.helloAt = c.now
 	}
 }

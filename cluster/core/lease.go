@@ -283,8 +283,8 @@ func (c *Core) tickOwn() {
 		// Once a command of this process is carried out, older ones are void.
 		c.proposeOwn(opening, nil)
 	case c.leaving && (c.lead == nil || c.successorGone()):
-		c.proposeOwn(Membership,
-			member.Command{Op: member.Leave, Node: n.Node, Incarnation: c.inc, Cause: c.leaveCause}.Encode())
+		c.proposeOwn(Membership, member.Command{Op: member.Leave, Node: n.Node, Incarnation: c.inc,
+			Cause: c.leaveCause, Reboots: c.reboots}.Encode())
 	case !c.leaving && c.cfg.AutoUp && n.State == member.ComingUp:
 		c.proposeOwn(Membership,
 			member.Command{Op: member.MarkUp, Node: n.Node, Incarnation: c.inc, Cause: "ready"}.Encode())
@@ -297,12 +297,13 @@ func (c *Core) successorGone() bool {
 }
 
 // left reports whether the cluster has let this node go: it is no living member,
-// and consensus does not count on it.
+// and consensus does not count on it, or can wait for its reboot.
 func (c *Core) left() bool {
 	if _, alive := c.self(); !c.leaving || alive {
 		return false
 	}
-	return c.rn == nil && c.assigned == 0 || len(raftIDs(c.rep.conf)) == 1 && c.isVoter()
+	return c.rn == nil && c.assigned == 0 || len(raftIDs(c.rep.conf)) == 1 && c.isVoter() ||
+		c.lead == nil && c.keepsVote(c.raftID)
 }
 
 // serving reports whether this node may act for the cluster, until when, and

@@ -252,7 +252,7 @@ func TestOrderlyLeave(t *testing.T) {
 		w := cluster(t, 10, 3)
 		waitVoters(t, w, 1, 2, 3)
 		n := w.node(leaver)
-		n.do(func() { n.core.Leave("maintenance") })
+		n.do(func() { n.core.Leave("maintenance", false) })
 		if n.serving() {
 			t.Error("a node that leaves serves on")
 		}

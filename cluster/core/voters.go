@@ -16,7 +16,7 @@ import (
 type candidate struct {
 	node   member.Node
 	raftID uint64 // of the voter it is; 0: none
-	bad    bool   // voter that lost its log, is away for too long, or has a full disk
+	bad    bool   // voter that lost its log, is away for too long or reboots, or has a full disk
 	self   bool
 }
 
@@ -141,7 +141,10 @@ func (c *Core) candidates() (all []candidate, gone []uint64) {
 		case x == c.raftID: // never removes itself, see successor
 			all = append(all, candidate{node: n, raftID: x, self: true})
 			seen[nodeOf(x)] = true
-		case n.State == member.NeverUp || n.Left && !n.State.Alive():
+		case c.keepsVote(x):
+			all = append(all, candidate{node: n, raftID: x, bad: true})
+			seen[nodeOf(x)] = true
+		case c.hasLeft(x):
 			gone = append(gone, x)
 			seen[nodeOf(x)] = true
 		case c.lost[x]:
@@ -173,6 +176,24 @@ func (c *Core) candidates() (all []candidate, gone []uint64) {
 		}
 	}
 	return all, gone
+}
+
+// hasLeft reports whether the node of a voter has shut down in order, or was removed.
+func (c *Core) hasLeft(x uint64) bool {
+	n := c.rep.members.Get(nodeOf(x))
+	return n.State == member.NeverUp || n.Left && !n.State.Alive()
+}
+
+// keepsVote reports whether a voter that has left for a reboot stays one, unless another node can replace it. If a
+// second voter then fails, the quorum returns with the first. The others must have a quorum meanwhile, so it is
+// dropped as soon as one of them leaves too. See docs/decisions/0134-rebooting-voters.md.
+func (c *Core) keepsVote(x uint64) bool {
+	voters := c.rep.conf.GetVoters()
+	if len(voters) == 1 || len(voters)%2 == 0 || len(c.rep.conf.GetVotersOutgoing()) > 0 {
+		return false // without one of an even number, the quorum is smaller
+	}
+	return slices.Contains(voters, x) && c.hasLeft(x) && c.rep.members.Get(nodeOf(x)).Reboots && !c.lost[x] &&
+		!slices.ContainsFunc(voters, func(other uint64) bool { return other != x && c.hasLeft(other) })
 }
 
 // better orders candidates: sound before bad, able to be init before others,

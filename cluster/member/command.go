@@ -20,7 +20,7 @@ const (
 	SetState    Op = "set-state"
 	Expire      Op = "expire"       // Node, Incarnation: alive to KCLEANUP
 	CleanupDone Op = "cleanup-done" // Node, Incarnation, To: to UCLEANUP, or to DOWN
-	Leave       Op = "leave"        // Node, Incarnation: orderly, through to KCLEANUP
+	Leave       Op = "leave"        // Node, Incarnation, Reboots: orderly, through to KCLEANUP
 	Remove      Op = "remove"       // Node: forget a DOWN node
 	InitTaken   Op = "init-taken"   // Node, Incarnation, Term
 )
@@ -34,6 +34,7 @@ type Command struct {
 	To          State          `json:"to,omitempty"`
 	Term        uint64         `json:"term,omitempty"`
 	Cause       string         `json:"cause,omitempty"`
+	Reboots     bool           `json:"reboots,omitempty"` // see Node.Reboots
 }
 
 // Encode is the form a command has in the log.

@@ -192,7 +192,8 @@ func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transitio
 	if n.State == NeverUp || n.Left {
 		joined = m.epoch + 1
 	}
-	n.Node, n.Info, n.Incarnation, n.Joined, n.Left = c.Node, info, c.Incarnation, joined, false
+	n.Node, n.Info, n.Incarnation, n.Joined = c.Node, info, c.Incarnation, joined
+	n.Left, n.Reboots = false, false
 	_, t := m.move(n, ComingUp, wall, cause)
 	return []Transition{t}, nil
 }
@@ -206,7 +207,7 @@ func (m *Machine) leave(c Command, n Node, wall int64, cause string) ([]Transiti
 		return nil, nil
 	}
 	var ts []Transition
-	n.Left = true
+	n.Left, n.Reboots = true, c.Reboots
 	for _, to := range []State{Shutdown, GoingDown, KCleanup} {
 		if n.State < to {
 			var t Transition

@@ -26,8 +26,10 @@ type Node struct {
 	SinceWall   int64          `json:"since_wall"` // its time: leader's wall clock, ns since 1970
 	// transition of the first join since it was last removed or had left
 	Joined id.Epoch `json:"joined"`
-	Left   bool     `json:"left,omitempty"` // it went orderly and is not expected back
-	Cause  string   `json:"cause,omitempty"`
+	Left   bool     `json:"left,omitempty"` // it has shut down in order
+	// Reboots says that a node which has left will return with its log. Earlier releases drop the field.
+	Reboots bool   `json:"reboots,omitempty"`
+	Cause   string `json:"cause,omitempty"`
 }
 
 // Transition is one numbered change of the membership. With Init set, Node took

@@ -14,6 +14,7 @@ import (
 
 	"ssi/internal/proc"
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 const (
@@ -42,11 +43,7 @@ func rootLimit(c CommandLine) time.Duration {
 }
 
 // InMemory reports whether the root is that of an initramfs.
-func InMemory() bool {
-	var st unix.Statfs_t
-	err := unix.Statfs("/", &st)
-	return err == nil && (st.Type == unix.RAMFS_MAGIC || st.Type == unix.TMPFS_MAGIC)
-}
+func InMemory() bool { return sys.InMemory("/") }
 
 // rootSpec is the root file system to go on in; "" is the one that is there.
 func rootSpec(c CommandLine) string {

@@ -59,8 +59,9 @@ func Run(c Config) int {
 		if told.Err() != nil {
 			return 0
 		}
-		mark, _ := os.ReadFile(keeper.EndMark) // nobody has asked for the end
-		if ending := cmp.Or(endingOf(end.first, end.init), begun(mark)); ending != 0 {
+		// A systemd that has not stopped in time loses its root, and takes the init daemon along before that can
+		// report the ending by its status.
+		if ending := cmp.Or(endingOf(end.first, end.init), keeper.Begun()); ending != 0 {
 			if err := boot.EndMachine(ending, false); err != nil {
 				c.Log.Error("cannot shut down the machine", "op", "world", "err", err)
 			}
@@ -88,15 +89,6 @@ func endingOf(first, init unix.WaitStatus) keeper.Ending {
 		return keeper.PowerOff
 	}
 	return 0
-}
-
-// begun is the ending that keeper.EndMark tells of, if any. A systemd that has not stopped in time loses its root, and
-// takes the role init along before that can say so by its status.
-func begun(mark []byte) keeper.Ending {
-	if len(mark) != 1 || keeper.Ending(mark[0]) > keeper.Kexec {
-		return 0
-	}
-	return keeper.Ending(mark[0])
 }
 
 // crashed says so, and keeps a systemd out of the next world that would end that one, too.

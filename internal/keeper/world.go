@@ -48,6 +48,15 @@ func World() (init int, inside bool) {
 	return init, own == ns
 }
 
+// Begun is the ending that EndMark tells of, or 0.
+func Begun() Ending {
+	mark, _ := os.ReadFile(EndMark) // nobody has asked for the end
+	if len(mark) != 1 || Ending(mark[0]) > Kexec {
+		return 0
+	}
+	return Ending(mark[0])
+}
+
 // EndingNamed is the Ending of a verb of systemd-shutdown(8); "exit", which ends a container, is PowerOff.
 func EndingNamed(verb string) Ending {
 	switch verb {

@@ -19,3 +19,9 @@ func Tmpfs(mode string, attrs int) (int, error) {
 	}
 	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attrs)
 }
+
+// InMemory reports whether a file is on tmpfs or ramfs, and so will not outlast a reboot.
+func InMemory(path string) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(path, &st) == nil && (st.Type == unix.RAMFS_MAGIC || st.Type == unix.TMPFS_MAGIC)
+}

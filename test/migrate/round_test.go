@@ -90,6 +90,7 @@ func TestPowerCutDuringRound(t *testing.T) {
 	c.Script(1, "clusternode_setstate 3 SHUTDOWN") // so that the job of node 2 goes to node 1
 	c.Script(1, "setsid -f ssi reboot --rolling --node 2 </dev/null >/run/round 2>&1")
 	c.WaitOutput(1, "cat /run/round", "Rebooting node2")
+	c.WaitLog(1, "node=2 from=GOINGDOWN to=KCLEANUP")
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	waitRebooted(c, 2)
 	testkit.Must(t, c.StartNode(c.Context(), 3))
