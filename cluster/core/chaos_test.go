@@ -428,6 +428,7 @@ func TestSchedules(t *testing.T) {
 // TestSchedules.
 func TestFormerFailures(t *testing.T) {
 	for seed, fault := range map[uint64]string{
+		4352: "two nodes that each trusted a copy of the other exchanged handshakes forever",
 		6317: "a leader told a copy of a node to commit what only the original had",
 	} {
 		if f := schedule(seed, faults{}); f != "" {

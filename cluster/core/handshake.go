@@ -2,6 +2,7 @@ package core
 
 import (
 	"slices"
+	"time"
 
 	"ssi/cluster/core/corepb"
 	"ssi/internal/id"
@@ -35,6 +36,10 @@ type peer struct {
 	told     bool        // the newest hello to it said that this process hears it
 	outdated uint64      // its raft ID, if its log has less than it acknowledged
 	former   []uint64    // earlier runs
+
+	// Since run last spoke, other processes may have claimed to be the node. The times are 0 if none has.
+	firstClaim time.Duration
+	lastAsked  time.Duration // when a claim last caused a message to the node
 }
 
 func (c *Core) peer(n id.Node) *peer {
@@ -59,8 +64,10 @@ func (c *Core) shake(from id.Node, m *Message) bool {
 		return false
 	}
 	hears := m.GetHeard() == p.given
-	speaks := run == p.run || hears || !p.hears
-	other := speaks && run != p.run
+	if run != p.run && !hears && p.hears && c.refuseClaim(from, p) {
+		return false
+	}
+	other := run != p.run
 	if other {
 		former := p.former
 		if p.hears {
@@ -69,22 +76,39 @@ func (c *Core) shake(from id.Node, m *Message) bool {
 		// The earlier one may have returned its token in a message that is still on its way.
 		*p = peer{addr: p.addr, given: c.newToken(), run: run, former: former}
 	}
-	if speaks {
-		p.token = m.GetToken()
-		if m.GetLog() != nil {
-			p.log = m.GetLog()
-		}
-		p.knows = hears
-		if hears && !p.hears {
-			p.hears = true
-			c.compare(from, p)
-		}
+	p.token, p.knows, p.firstClaim, p.lastAsked = m.GetToken(), hears, 0, 0
+	if m.GetLog() != nil {
+		p.log = m.GetLog()
+	}
+	if hears && !p.hears {
+		p.hears = true
+		c.compare(from, p)
 	}
 	if m.GetLog() != nil || !hears || other { // it wants to know this process
-		p.owed = p.owed || !speaks
 		c.msg(from, 0)
 	}
-	return speaks
+	return true
+}
+
+// refuseClaim handles a message from a process that has not returned the token, while another process has. It asks the
+// process at the node's address to answer, at most once per heartbeat. If the trusted process stays silent for an
+// election timeout, refuseClaim withdraws the trust and returns false. Otherwise two nodes that each trust a departed
+// copy of the other would never return each other's tokens.
+func (c *Core) refuseClaim(from id.Node, p *peer) bool {
+	now := max(c.now, 1)
+	if p.firstClaim == 0 {
+		p.firstClaim = now
+	}
+	if now-p.firstClaim > c.t.Election {
+		p.hears = false
+		return false
+	}
+	p.owed = true
+	if p.lastAsked == 0 || now-p.lastAsked >= c.t.Heartbeat {
+		p.lastAsked = now
+		c.msg(from, 0)
+	}
+	return true
 }
 
 // hears reports whether the sender of a message has shown that it hears this

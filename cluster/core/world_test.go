@@ -64,6 +64,7 @@ type world struct {
 	crashRate  float64
 	snapEvery  uint64
 	cleanDelay time.Duration // longest a cleanup takes
+	sent       int           // number of messages
 	tracing    bool
 	traceLines []string
 	contacts   []id.Node
@@ -342,6 +343,7 @@ func (n *simNode) send(o Outgoing) {
 	if to == nil {
 		return
 	}
+	n.w.sent++
 	m := o.Msg
 	if n.older || to.older {
 		m = asBefore(m)

@@ -147,7 +147,7 @@ func TestMachinesRollingReboot(t *testing.T) {
 		m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d %s", n, harness.RootTypeCommand), "fuse.cfs")
 	}
 	m.WaitOutput(m.First, "echo voters $(ssi cluster | grep -c voter)", "voters 3")
-	// The kernel hashes the files without yielding the CPU. Beside the jobs, that can outlast an emulated node's lease.
+	// An emulated node that loads a kernel beside the jobs can lose its lease.
 	m.Must(m.First, "for n in 1 2 3; do ssi onnode $n kexec -s -l /srv/kernel --initrd=/srv/initrd$n --reuse-cmdline; done")
 	const round = "PAUSE=6 ssi onnode 2 sh /srv/round.sh " // emulation is 30 to 50 times slower than a lab
 	// On one node, all users of loopback would migrate as one job. On a slow host, its pause exceeds their timeouts.
