@@ -128,6 +128,7 @@ type Process struct {
 	DirectoryNumber  uint64                 `protobuf:"varint,91,opt,name=directory_number,json=directoryNumber,proto3" json:"directory_number,omitempty"`    // the inode number of its working directory, if that is on CFS
 	EndedDirectory   bool                   `protobuf:"varint,92,opt,name=ended_directory,json=endedDirectory,proto3" json:"ended_directory,omitempty"`       // from version 5 on: its working directory is in /proc, and that process has exited
 	Padding          uint64                 `protobuf:"varint,120,opt,name=padding,proto3" json:"padding,omitempty"`                                          // from version 5 on: see inject.Process.Padding
+	Epoch            *Epoch                 `protobuf:"bytes,121,opt,name=epoch,proto3" json:"epoch,omitempty"`                                               // absent in images of earlier releases
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -519,6 +520,66 @@ func (x *Process) GetPadding() uint64 {
 	return 0
 }
 
+func (x *Process) GetEpoch() *Epoch {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+// Epoch fixes the start time in proc_pid_stat(5). Both fields are ticks.
+type Epoch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Boot          int64                  `protobuf:"zigzag64,1,opt,name=boot,proto3" json:"boot,omitempty"`   // when the process's CLOCK_BOOTTIME was 0, since 1970
+	Start         int64                  `protobuf:"zigzag64,2,opt,name=start,proto3" json:"start,omitempty"` // when the process started, by that clock
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Epoch) Reset() {
+	*x = Epoch{}
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Epoch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Epoch) ProtoMessage() {}
+
+func (x *Epoch) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Epoch.ProtoReflect.Descriptor instead.
+func (*Epoch) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Epoch) GetBoot() int64 {
+	if x != nil {
+		return x.Boot
+	}
+	return 0
+}
+
+func (x *Epoch) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
 // Template is memory from which the tasks for the members of a set are forked.
 type Template struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -533,7 +594,7 @@ type Template struct {
 
 func (x *Template) Reset() {
 	*x = Template{}
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +606,7 @@ func (x *Template) String() string {
 func (*Template) ProtoMessage() {}
 
 func (x *Template) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +619,7 @@ func (x *Template) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Template.ProtoReflect.Descriptor instead.
 func (*Template) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Template) GetName() []byte {
@@ -607,7 +668,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -619,7 +680,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -632,7 +693,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Policy) GetMode() uint32 {
@@ -664,7 +725,7 @@ type Child struct {
 
 func (x *Child) Reset() {
 	*x = Child{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +737,7 @@ func (x *Child) String() string {
 func (*Child) ProtoMessage() {}
 
 func (x *Child) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +750,7 @@ func (x *Child) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Child.ProtoReflect.Descriptor instead.
 func (*Child) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Child) GetPid() int32 {
@@ -757,7 +818,7 @@ type Pty struct {
 
 func (x *Pty) Reset() {
 	*x = Pty{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -769,7 +830,7 @@ func (x *Pty) String() string {
 func (*Pty) ProtoMessage() {}
 
 func (x *Pty) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -782,7 +843,7 @@ func (x *Pty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pty.ProtoReflect.Descriptor instead.
 func (*Pty) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Pty) GetNumber() uint32 {
@@ -899,7 +960,7 @@ type Machine struct {
 
 func (x *Machine) Reset() {
 	*x = Machine{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +972,7 @@ func (x *Machine) String() string {
 func (*Machine) ProtoMessage() {}
 
 func (x *Machine) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +985,7 @@ func (x *Machine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Machine.ProtoReflect.Descriptor instead.
 func (*Machine) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Machine) GetKernel() string {
@@ -987,7 +1048,7 @@ type XsaveLayout struct {
 
 func (x *XsaveLayout) Reset() {
 	*x = XsaveLayout{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -999,7 +1060,7 @@ func (x *XsaveLayout) String() string {
 func (*XsaveLayout) ProtoMessage() {}
 
 func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1012,7 +1073,7 @@ func (x *XsaveLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveLayout.ProtoReflect.Descriptor instead.
 func (*XsaveLayout) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *XsaveLayout) GetSize() uint32 {
@@ -1040,7 +1101,7 @@ type XsaveComponent struct {
 
 func (x *XsaveComponent) Reset() {
 	*x = XsaveComponent{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1113,7 @@ func (x *XsaveComponent) String() string {
 func (*XsaveComponent) ProtoMessage() {}
 
 func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1126,7 @@ func (x *XsaveComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XsaveComponent.ProtoReflect.Descriptor instead.
 func (*XsaveComponent) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *XsaveComponent) GetNumber() uint32 {
@@ -1123,7 +1184,7 @@ type Thread struct {
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1196,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1209,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -1343,7 +1404,7 @@ type ThreadTable struct {
 
 func (x *ThreadTable) Reset() {
 	*x = ThreadTable{}
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1416,7 @@ func (x *ThreadTable) String() string {
 func (*ThreadTable) ProtoMessage() {}
 
 func (x *ThreadTable) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1429,7 @@ func (x *ThreadTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ThreadTable.ProtoReflect.Descriptor instead.
 func (*ThreadTable) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ThreadTable) GetDescriptors() map[int32]bool {
@@ -1389,7 +1450,7 @@ type ThreadDirectory struct {
 
 func (x *ThreadDirectory) Reset() {
 	*x = ThreadDirectory{}
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1462,7 @@ func (x *ThreadDirectory) String() string {
 func (*ThreadDirectory) ProtoMessage() {}
 
 func (x *ThreadDirectory) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[10]
+	mi := &file_vproc_image_image_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1475,7 @@ func (x *ThreadDirectory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ThreadDirectory.ProtoReflect.Descriptor instead.
 func (*ThreadDirectory) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{10}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ThreadDirectory) GetPath() []byte {
@@ -1446,7 +1507,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1519,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[11]
+	mi := &file_vproc_image_image_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1532,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{11}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -1550,7 +1611,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[12]
+	mi := &file_vproc_image_image_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1623,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[12]
+	mi := &file_vproc_image_image_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1636,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{12}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -1723,7 +1784,7 @@ type AioRing struct {
 
 func (x *AioRing) Reset() {
 	*x = AioRing{}
-	mi := &file_vproc_image_image_proto_msgTypes[13]
+	mi := &file_vproc_image_image_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1796,7 @@ func (x *AioRing) String() string {
 func (*AioRing) ProtoMessage() {}
 
 func (x *AioRing) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[13]
+	mi := &file_vproc_image_image_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1809,7 @@ func (x *AioRing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AioRing.ProtoReflect.Descriptor instead.
 func (*AioRing) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{13}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AioRing) GetCapacity() uint32 {
@@ -1785,7 +1846,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[14]
+	mi := &file_vproc_image_image_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1797,7 +1858,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[14]
+	mi := &file_vproc_image_image_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1810,7 +1871,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{14}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1845,7 +1906,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xc9\x10\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xf1\x10\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1902,7 +1963,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06origin\x18n \x01(\rR\x06origin\x12)\n" +
 	"\x10directory_number\x18[ \x01(\x04R\x0fdirectoryNumber\x12'\n" +
 	"\x0fended_directory\x18\\ \x01(\bR\x0eendedDirectory\x12\x18\n" +
-	"\apadding\x18x \x01(\x04R\apadding\x1a:\n" +
+	"\apadding\x18x \x01(\x04R\apadding\x12&\n" +
+	"\x05epoch\x18y \x01(\v2\x10.ssi.image.EpochR\x05epoch\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1918,7 +1980,10 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x0eHugePagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\r\n" +
-	"\v_login_user\"\x97\x01\n" +
+	"\v_login_user\"1\n" +
+	"\x05Epoch\x12\x12\n" +
+	"\x04boot\x18\x01 \x01(\x12R\x04boot\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x12R\x05start\"\x97\x01\n" +
 	"\bTemplate\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
@@ -2083,74 +2148,76 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 }
 
 var file_vproc_image_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_vproc_image_image_proto_goTypes = []any{
 	(Keyring)(0),            // 0: ssi.image.Keyring
 	(*Process)(nil),         // 1: ssi.image.Process
-	(*Template)(nil),        // 2: ssi.image.Template
-	(*Policy)(nil),          // 3: ssi.image.Policy
-	(*Child)(nil),           // 4: ssi.image.Child
-	(*Pty)(nil),             // 5: ssi.image.Pty
-	(*Machine)(nil),         // 6: ssi.image.Machine
-	(*XsaveLayout)(nil),     // 7: ssi.image.XsaveLayout
-	(*XsaveComponent)(nil),  // 8: ssi.image.XsaveComponent
-	(*Thread)(nil),          // 9: ssi.image.Thread
-	(*ThreadTable)(nil),     // 10: ssi.image.ThreadTable
-	(*ThreadDirectory)(nil), // 11: ssi.image.ThreadDirectory
-	(*Credentials)(nil),     // 12: ssi.image.Credentials
-	(*Area)(nil),            // 13: ssi.image.Area
-	(*AioRing)(nil),         // 14: ssi.image.AioRing
-	(*Timer)(nil),           // 15: ssi.image.Timer
-	nil,                     // 16: ssi.image.Process.ActionsEntry
-	nil,                     // 17: ssi.image.Process.TunablesEntry
-	nil,                     // 18: ssi.image.Process.SettingsEntry
-	nil,                     // 19: ssi.image.Process.ControlsEntry
-	nil,                     // 20: ssi.image.Process.HugePagesEntry
-	nil,                     // 21: ssi.image.Thread.SettingsEntry
-	nil,                     // 22: ssi.image.Thread.ModesEntry
-	nil,                     // 23: ssi.image.ThreadTable.DescriptorsEntry
-	(*Inode)(nil),           // 24: ssi.image.Inode
-	(*File)(nil),            // 25: ssi.image.File
-	(*Lock)(nil),            // 26: ssi.image.Lock
+	(*Epoch)(nil),           // 2: ssi.image.Epoch
+	(*Template)(nil),        // 3: ssi.image.Template
+	(*Policy)(nil),          // 4: ssi.image.Policy
+	(*Child)(nil),           // 5: ssi.image.Child
+	(*Pty)(nil),             // 6: ssi.image.Pty
+	(*Machine)(nil),         // 7: ssi.image.Machine
+	(*XsaveLayout)(nil),     // 8: ssi.image.XsaveLayout
+	(*XsaveComponent)(nil),  // 9: ssi.image.XsaveComponent
+	(*Thread)(nil),          // 10: ssi.image.Thread
+	(*ThreadTable)(nil),     // 11: ssi.image.ThreadTable
+	(*ThreadDirectory)(nil), // 12: ssi.image.ThreadDirectory
+	(*Credentials)(nil),     // 13: ssi.image.Credentials
+	(*Area)(nil),            // 14: ssi.image.Area
+	(*AioRing)(nil),         // 15: ssi.image.AioRing
+	(*Timer)(nil),           // 16: ssi.image.Timer
+	nil,                     // 17: ssi.image.Process.ActionsEntry
+	nil,                     // 18: ssi.image.Process.TunablesEntry
+	nil,                     // 19: ssi.image.Process.SettingsEntry
+	nil,                     // 20: ssi.image.Process.ControlsEntry
+	nil,                     // 21: ssi.image.Process.HugePagesEntry
+	nil,                     // 22: ssi.image.Thread.SettingsEntry
+	nil,                     // 23: ssi.image.Thread.ModesEntry
+	nil,                     // 24: ssi.image.ThreadTable.DescriptorsEntry
+	(*Inode)(nil),           // 25: ssi.image.Inode
+	(*File)(nil),            // 26: ssi.image.File
+	(*Lock)(nil),            // 27: ssi.image.Lock
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
-	6,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	9,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	12, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	13, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	24, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	25, // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	16, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	15, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	17, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	18, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
-	4,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	19, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	20, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
-	4,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
-	5,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
+	7,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
+	10, // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	13, // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	14, // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	25, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	26, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	17, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	16, // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	18, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	19, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	5,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
+	20, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	21, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	5,  // 13: ssi.image.Process.job:type_name -> ssi.image.Child
+	6,  // 14: ssi.image.Process.ptys:type_name -> ssi.image.Pty
 	0,  // 15: ssi.image.Process.keyring:type_name -> ssi.image.Keyring
-	2,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
-	5,  // 17: ssi.image.Process.typed:type_name -> ssi.image.Pty
-	13, // 18: ssi.image.Template.areas:type_name -> ssi.image.Area
-	24, // 19: ssi.image.Template.inodes:type_name -> ssi.image.Inode
-	7,  // 20: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
-	8,  // 21: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
-	21, // 22: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	3,  // 23: ssi.image.Thread.policy:type_name -> ssi.image.Policy
-	22, // 24: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
-	12, // 25: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
-	10, // 26: ssi.image.Thread.table:type_name -> ssi.image.ThreadTable
-	11, // 27: ssi.image.Thread.directory:type_name -> ssi.image.ThreadDirectory
-	23, // 28: ssi.image.ThreadTable.descriptors:type_name -> ssi.image.ThreadTable.DescriptorsEntry
-	26, // 29: ssi.image.Area.lock:type_name -> ssi.image.Lock
-	3,  // 30: ssi.image.Area.policy:type_name -> ssi.image.Policy
-	14, // 31: ssi.image.Area.aio:type_name -> ssi.image.AioRing
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	3,  // 16: ssi.image.Process.template:type_name -> ssi.image.Template
+	6,  // 17: ssi.image.Process.typed:type_name -> ssi.image.Pty
+	2,  // 18: ssi.image.Process.epoch:type_name -> ssi.image.Epoch
+	14, // 19: ssi.image.Template.areas:type_name -> ssi.image.Area
+	25, // 20: ssi.image.Template.inodes:type_name -> ssi.image.Inode
+	8,  // 21: ssi.image.Machine.xsave:type_name -> ssi.image.XsaveLayout
+	9,  // 22: ssi.image.XsaveLayout.components:type_name -> ssi.image.XsaveComponent
+	22, // 23: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	4,  // 24: ssi.image.Thread.policy:type_name -> ssi.image.Policy
+	23, // 25: ssi.image.Thread.modes:type_name -> ssi.image.Thread.ModesEntry
+	13, // 26: ssi.image.Thread.credentials:type_name -> ssi.image.Credentials
+	11, // 27: ssi.image.Thread.table:type_name -> ssi.image.ThreadTable
+	12, // 28: ssi.image.Thread.directory:type_name -> ssi.image.ThreadDirectory
+	24, // 29: ssi.image.ThreadTable.descriptors:type_name -> ssi.image.ThreadTable.DescriptorsEntry
+	27, // 30: ssi.image.Area.lock:type_name -> ssi.image.Lock
+	4,  // 31: ssi.image.Area.policy:type_name -> ssi.image.Policy
+	15, // 32: ssi.image.Area.aio:type_name -> ssi.image.AioRing
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -2160,15 +2227,15 @@ func file_vproc_image_image_proto_init() {
 	}
 	file_vproc_image_files_proto_init()
 	file_vproc_image_image_proto_msgTypes[0].OneofWrappers = []any{}
-	file_vproc_image_image_proto_msgTypes[3].OneofWrappers = []any{}
-	file_vproc_image_image_proto_msgTypes[12].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[4].OneofWrappers = []any{}
+	file_vproc_image_image_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

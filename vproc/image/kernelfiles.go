@@ -36,7 +36,11 @@ func isOfKernel(f *openFile) bool {
 }
 
 func describeOfKernel(_ *Snapshot, f *openFile) error {
-	if f.Path = []byte(strings.Replace(f.link, "/proc/.local/", "/proc/", 1)); f.mode() != unix.O_RDONLY {
+	path := f.link
+	if taskFileAt(path).pid != 0 && !strings.HasPrefix(path, "/proc/.local/") { // the clusterwide /proc drops names
+		path = strings.TrimSuffix(path, removedSuffix)
+	}
+	if f.Path = []byte(strings.Replace(path, "/proc/.local/", "/proc/", 1)); f.mode() != unix.O_RDONLY {
 		return errors.New("a file of this machine's kernel is open for writing")
 	}
 	switch t := taskFileAt(f.link); {

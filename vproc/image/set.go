@@ -6,7 +6,8 @@ import (
 	"os"
 	"slices"
 	"strings"
-	sync "sync"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -231,7 +232,8 @@ type Commons struct {
 	making sync.Mutex // is held while a replacement is made; before mu
 	mu     sync.Mutex // a leaf
 	files  map[CommonKey]int
-	slaves []int // see CreatePtys
+	slaves []int          // see CreatePtys
+	inFile *time.Duration // see timeInFile
 }
 
 // CommonKey identifies a file in Commons.

@@ -1,7 +1,6 @@
 package procfs
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"ssi/internal/fuse"
 	"ssi/internal/sys"
+	"ssi/vproc/usage"
 )
 
 // The start time in a stat counts from the boot of the reader's time namespace (time_namespaces(7)), which a migrated
@@ -72,10 +72,8 @@ func (c *clocks) differs(pid, name string) bool {
 // readOffset returns the offset of CLOCK_BOOTTIME in ticks. The kernel shows it only for a thread's children, which
 // have another namespace just between unshare(2) and the next execve(2) or setns(2).
 func (c *clocks) readOffset(tid int) int64 {
-	var monotonic, seconds, nanoseconds int64
 	text, _ := sys.ReadProcess(int(c.real.Fd()), tid, "timens_offsets", make([]byte, 256)) // then it is zero
-	_, _ = fmt.Sscanf(string(text), "monotonic %d %d\nboottime %d %d", &monotonic, &monotonic, &seconds, &nanoseconds)
-	return seconds*tick + nanoseconds/(1e9/tick)
+	return usage.BootOffset(text)
 }
 
 // offsetOf returns the ticks by which a thread's boot clock is ahead of this process's.

@@ -75,16 +75,7 @@ func (t *tree) lookupInfo(r *fuse.Request, pid id.PID) {
 		return
 	}
 	t.wait(r, func(context.Context) {
-		c := t.callerOf(r)
-		who := sys.Credentials{UID: c.GetUid(), GID: c.GetGid(), Groups: c.GetGroups()}
-		if t.processOf(r.PID) == pid { // it may read its own even if it is not dumpable
-			who = sys.Credentials{}
-		}
-		var info []byte
-		unreadable := sys.As(who, func() (err error) {
-			info, err = readIn(t.real, infoName(pid, fd))
-			return err
-		})
+		info, unreadable := t.readAsCaller(r, pid, infoName(pid, fd))
 		all, err := withLocks(t.real, pid, fd, info)
 		switch {
 		case unreadable != nil || err == nil && len(all) == len(info): // the kernel answers
@@ -93,7 +84,7 @@ func (t *tree) lookupInfo(r *fuse.Request, pid id.PID) {
 			r.Error(sys.Errno(err))
 		default:
 			s := &answer{node: processID(0, pid).remote(fileLocked, 0), data: all, at: time.Now(),
-				asker: asker{question: question{pid: pid, path: infoName(pid, fd)}, tid: r.PID, who: c.who}}
+				asker: asker{question: question{pid: pid, path: infoName(pid, fd)}, tid: r.PID, who: t.callerOf(r).who}}
 			t.answers.add(s)
 			t.foundHere(r, s.node, 0)
 		}

@@ -50,6 +50,9 @@ const fileShifted = fileTold - 1
 // fileLocked is no file either: with a serial number, a local fdinfo as it was told to one caller. See fdinfo.go.
 const fileLocked = fileShifted - 1
 
+// fileCorrected is no file either: with a serial number, a local stat for one caller. See localstat.go.
+const fileCorrected = fileLocked - 1
+
 // The directories of numbers and names.
 const (
 	fileFD = iota + filePushed

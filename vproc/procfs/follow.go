@@ -77,7 +77,7 @@ func (t *tree) pathOfCall(r *fuse.Request) (path string, link bool) {
 }
 
 // stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of
-// our own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
+// our own files in there, which may also be a corrected stat. If that is not known, it follows, as most do.
 func (t *tree) stops(r *fuse.Request, name string) bool {
 	stops, _ := t.stopsOrLocks(r, name)
 	return stops
@@ -89,7 +89,8 @@ func (t *tree) stopsOrLocks(r *fuse.Request, name string) (stops, locks bool) {
 	dir, last := filepath.Split(path)
 	dir = filepath.Base(dir)
 	// with a slash behind it, it is followed
-	return link && last == name || ours(last) && (dir == name || dir == "self"),
+	return link && last == name || ours(last) && (dir == name || dir == "self") ||
+			!link && last == files[fileStat].name && (dir == name || dir == "self") && t.namesMigrated(r, name),
 		!link && dir == files[fileFDInfo].name && t.namesLockable(r, name, path)
 }
 

@@ -91,7 +91,11 @@ func (t *tree) lookupHere(r *fuse.Request, pid id.PID, frozen bool) {
 		t.foundHere(r, hereID(pid, 0, hereDir), 0)
 		return
 	}
-	t.foundHere(r, localPID(pid), t.walkers.ttl(r.PID, pid))
+	ttl := t.walkers.ttl(r.PID, pid)
+	if ttl != 0 && hasMigrated(pid) { // a cached link would lead the next caller to the kernel's stat
+		ttl = 0
+	}
+	t.foundHere(r, localPID(pid), ttl)
 }
 
 // foundHere answers a lookup with something of a local process that the kernel may believe for ttl.
@@ -167,6 +171,10 @@ func (t *tree) childHere(r *fuse.Request, i ident) {
 	}
 	if n, ok := t.recordedFile(i.pid, r.Name); ok && tid == 0 {
 		t.found(r, n)
+		return
+	}
+	if tid == 0 && r.Name == files[fileStat].name && hasMigrated(i.pid) {
+		t.serveCorrected(r, processID(0, i.pid).remote(fileCorrected, 0))
 		return
 	}
 	dir := hereName(i.pid, tid)

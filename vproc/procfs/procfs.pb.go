@@ -197,9 +197,10 @@ type PollReply struct {
 	Boot          int64                  `protobuf:"varint,5,opt,name=boot,proto3" json:"boot,omitempty"`         // btime of proc_stat(5), seconds since 1970
 	Processes     []*Process             `protobuf:"bytes,6,rep,name=processes,proto3" json:"processes,omitempty"`
 	Gone          []int32                `protobuf:"varint,7,rep,packed,name=gone,proto3" json:"gone,omitempty"`
-	Files         []string               `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`        // with full: the names in the directory of a process
-	All           bool                   `protobuf:"varint,9,opt,name=all,proto3" json:"all,omitempty"`           // all processes were looked at, not only which there are
-	Transits      []*Transit             `protobuf:"bytes,10,rep,name=transits,proto3" json:"transits,omitempty"` // all arriving processes, and all that have left recently
+	Files         []string               `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`                            // with full: the names in the directory of a process
+	All           bool                   `protobuf:"varint,9,opt,name=all,proto3" json:"all,omitempty"`                               // all processes were looked at, not only which there are
+	Transits      []*Transit             `protobuf:"bytes,10,rep,name=transits,proto3" json:"transits,omitempty"`                     // all arriving processes, and all that have left recently
+	BootTicks     int64                  `protobuf:"varint,11,opt,name=boot_ticks,json=bootTicks,proto3" json:"boot_ticks,omitempty"` // boot in ticks, which earlier releases omit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -302,6 +303,13 @@ func (x *PollReply) GetTransits() []*Transit {
 		return x.Transits
 	}
 	return nil
+}
+
+func (x *PollReply) GetBootTicks() int64 {
+	if x != nil {
+		return x.BootTicks
+	}
+	return 0
 }
 
 // Transit is the state of a migrating process on one node; see transit.go.
@@ -1077,7 +1085,7 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\vPollRequest\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\x04R\binstance\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x14\n" +
-	"\x05quick\x18\x03 \x01(\bR\x05quick\"\x9f\x02\n" +
+	"\x05quick\x18\x03 \x01(\bR\x05quick\"\xbe\x02\n" +
 	"\tPollReply\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\x04R\binstance\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x12\n" +
@@ -1089,7 +1097,9 @@ const file_vproc_procfs_procfs_proto_rawDesc = "" +
 	"\x05files\x18\b \x03(\tR\x05files\x12\x10\n" +
 	"\x03all\x18\t \x01(\bR\x03all\x125\n" +
 	"\btransits\x18\n" +
-	" \x03(\v2\x19.ssi.vproc.procfs.TransitR\btransits\"\xd2\x01\n" +
+	" \x03(\v2\x19.ssi.vproc.procfs.TransitR\btransits\x12\x1d\n" +
+	"\n" +
+	"boot_ticks\x18\v \x01(\x03R\tbootTicks\"\xd2\x01\n" +
 	"\aTransit\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x125\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1f.ssi.vproc.procfs.Transit.StateR\x05state\x12\x12\n" +

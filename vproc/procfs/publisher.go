@@ -160,7 +160,7 @@ func (p *Publisher) Poll(ctx context.Context, req *PollRequest) (*PollReply, err
 // changes is what is new since the last poll of this caller.
 func (p *Publisher) changes(req *PollRequest) *PollReply {
 	since := req.GetSince()
-	rep := &PollReply{Instance: p.instance, At: p.at, Boot: p.boot}
+	rep := &PollReply{Instance: p.instance, At: p.at, Boot: p.boot, BootTicks: usage.BootEpoch()}
 	if req.GetInstance() != p.instance || since > p.at || since < p.lost {
 		since, rep.Full, rep.Files = 0, true, p.files
 	}

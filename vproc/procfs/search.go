@@ -132,7 +132,7 @@ func (t *tree) processOn(i ident) (q *process, current bool) {
 	if m == nil {
 		return nil, false
 	}
-	return t.table.process(i.node, m, t.table.boot, time.Now()), false
+	return t.table.process(i.node, m, 0, time.Now()), false
 }
 
 // recordedFile returns the node ID of a file of a local process that is leaving, unless the kernel's file will do.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/vproc/usage"
 )
 
 // process is a process elsewhere. It never changes; another one takes its place.
@@ -32,7 +33,7 @@ type peer struct {
 	has      [len(files)]bool    // which files its processes have
 	instance uint64
 	at       uint64
-	boot     int64     // btime there
+	shift    int64     // see Table.shift
 	polled   time.Time // when the last poll of all processes that was answered began
 	asked    time.Time // when the last poll that was answered began
 	heard    time.Time // when the last complete answer arrived
@@ -156,7 +157,7 @@ func (t *Table) apply(n id.Node, p *peer, rep *PollReply, began time.Time) (s st
 	if p == nil || p != t.peers[n] { // it left meanwhile; if it is back, it needs a full answer
 		return s
 	}
-	p.instance, p.at, p.boot = rep.GetInstance(), rep.GetAt(), rep.GetBoot()
+	p.instance, p.at, p.shift = rep.GetInstance(), rep.GetAt(), t.shiftOf(rep)
 	if rep.GetFull() {
 		p.filling = make(map[id.PID]*process, len(rep.GetProcesses()))
 		p.has = [len(files)]bool{fileWhere: true, fileGoto: true}
@@ -174,7 +175,7 @@ func (t *Table) apply(n id.Node, p *peer, rep *PollReply, began time.Time) (s st
 		}
 	}
 	for _, m := range rep.GetProcesses() {
-		q := t.process(n, m, rep.GetBoot(), now)
+		q := t.process(n, m, p.shift, now)
 		switch {
 		case q == nil || len(p.procs) >= maxProcesses || len(p.filling) >= maxProcesses:
 		case p.filling != nil:
@@ -235,17 +236,17 @@ func (t *Table) remove(p *peer, o *process, s *stale) {
 }
 
 // process makes a process of what node n told; nil is for what makes no sense.
-func (t *Table) process(n id.Node, m *Process, boot int64, now time.Time) *process {
+func (t *Table) process(n id.Node, m *Process, shift int64, now time.Time) *process {
 	pid := id.PID(m.GetPid())
 	if pid <= 0 || pid >= 1<<pidBits || pid.Home() == 0 {
 		return nil
 	}
 	q := &process{node: n, pid: pid, uid: m.GetUid(), gid: m.GetGid(), long: m.GetLong(), changed: now}
-	q.files[fileStat] = rewriteStat(m.GetStat(), (boot-t.boot)*tick)
+	q.files[fileStat] = rewriteStat(m.GetStat(), shift)
 	if q.files[fileStat] == nil {
 		return nil
 	}
-	q.early = beforeBoot(m.GetStat(), (boot-t.boot)*tick)
+	q.early = beforeBoot(m.GetStat(), shift)
 	q.threads = statField(m.GetStat(), statThreads)
 	q.files[fileStatus] = rewriteStatus(m.GetStatus())
 	q.files[fileStatm] = m.GetStatm()
@@ -340,9 +341,17 @@ func (t *Table) shift(n id.Node) int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.peers[n]; p != nil {
-		return (p.boot - t.boot) * tick
+		return p.shift
 	}
 	return 0
+}
+
+// shiftOf is shift for the sender of a reply.
+func (t *Table) shiftOf(rep *PollReply) int64 {
+	if rep.GetBootTicks() == 0 {
+		return (rep.GetBoot() - t.boot) * tick
+	}
+	return rep.GetBootTicks() - usage.BootEpoch()
 }
 
 // itself is the number of this node; 0: not known yet.

@@ -79,6 +79,10 @@ func (t *tree) handle(r *fuse.Request) {
 		t.postpone(r)
 		return
 	}
+	if isCorrected(split(r.Node)) && (r.Op == fuse.Getattr || r.Op == fuse.Read) {
+		t.serveCorrected(r, r.Node)
+		return
+	}
 	switch r.Op {
 	case fuse.Lookup:
 		t.lookup(r)

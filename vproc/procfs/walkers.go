@@ -110,7 +110,7 @@ func (t *tree) ahead(pid id.PID, k *known) *fuse.Entry {
 		return nil
 	}
 	own := t.transits.get(pid)
-	if _, here := t.place(pid, own); !here || own != nil {
+	if _, here := t.place(pid, own); !here || own != nil || hasMigrated(pid) {
 		return nil
 	}
 	n, o := localPID(pid), linkTo(".local/"+pidName(pid))

@@ -59,7 +59,10 @@ const statMinorFaults, statMajorFaults, statUser, statStart = 10, 12, 14, 22
 
 // statOf is the numbers up to statStart.
 func statOf(pid int) (numbers [statStart + 1]int64, err error) {
-	stat, err := proc.File(pid, "stat")
+	stat, err := sys.ReadKernelFile("/proc/.local/" + strconv.Itoa(pid) + "/stat") // the clusterwide file is corrected
+	if err != nil {
+		stat, err = proc.File(pid, "stat")
+	}
 	for i, field := range proc.StatFields(stat) {
 		if n := i + 3; n < len(numbers) {
 			numbers[n], _ = strconv.ParseInt(field, 10, 64) // but for its state
@@ -100,16 +103,24 @@ func countedWith(pid int, more Account) (Account, error) {
 		a.Elapsed + more.Elapsed}, err
 }
 
-// Set makes a the account of a process of this node, as far as the kernel has not counted more.
-func Set(pid int, a Account) error { return here.set(pid, a) }
+// Set makes a the account of a process of this node, as far as the kernel has not counted more. If started is not
+// nil, it takes the place of a.Age and becomes the result of Started.
+func Set(pid int, a Account, started *int64) error { return here.set(pid, a, started) }
 
-func (l ledger) set(pid int, a Account) error {
+func (l ledger) set(pid int, a Account, started *int64) error {
 	k, err := counted(pid)
 	if err != nil {
 		return err
 	}
-	return l.book(pid, Account{a.Own.beyond(k.Own), a.Children.beyond(k.Children), max(a.Age-k.Age, 0),
-		a.Elapsed - k.Elapsed})
+	age := max(a.Age-k.Age, 0)
+	if started != nil {
+		stat, err := statOf(pid)
+		if err != nil {
+			return err
+		}
+		age = time.Duration(stat[statStart]-*started) * Tick
+	}
+	return l.book(pid, Account{a.Own.beyond(k.Own), a.Children.beyond(k.Children), age, a.Elapsed - k.Elapsed})
 }
 
 // Of is all that a process and its children have used, which has just ended on this node.

@@ -202,7 +202,7 @@ func TestAncestors(t *testing.T) {
 			int(a.Children.User.Round(100*time.Second) / time.Second)}
 	}
 	for _, own := range []time.Duration{500 * time.Second, 1000 * time.Second} { // it comes home twice
-		testkit.Must(t, l.set(f.child, Account{Own: Usage{User: own}, Children: Usage{User: 200 * time.Second}}))
+		testkit.Must(t, l.set(f.child, Account{Own: Usage{User: own}, Children: Usage{User: 200 * time.Second}}, nil))
 	}
 	want := func(when string, pid int, want [2]int) {
 		if got := seconds(pid); got != want {
@@ -225,7 +225,7 @@ func TestAncestors(t *testing.T) {
 			t.Errorf("after %d sweeps: %v, want %v s", sweeps, got, want)
 		}
 		testkit.Must(t, os.Chtimes(string(l)+"/lock", time.Time{}, time.Now().Add(-2*sweepTime)))
-		testkit.Must(t, l.set(os.Getpid(), Account{}))
+		testkit.Must(t, l.set(os.Getpid(), Account{}, nil))
 	}
 }
 

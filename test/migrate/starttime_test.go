@@ -1,0 +1,50 @@
+package migrate_test
+
+import (
+	"testing"
+
+	"ssi/test/harness"
+)
+
+// startWatcher has a child, and answers each line with "same" if neither start time has changed. The line "hold" makes
+// it keep its stat open, and print whether reading that again shows more CPU time.
+const startWatcher = `run /usr/bin/python3 -uc 'import os, subprocess, sys, time
+fields = lambda text: text.rsplit(b")", 1)[1].split()
+start = lambda name: fields(open(f"/proc/{name}/stat", "rb").read())[19]
+child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+starts = lambda: [start(name) for name in ("self", os.getpid(), child.pid)]
+first = starts()
+for line in sys.stdin:
+    if line == "child\n":
+        print(child.pid)
+    elif line == "hold\n":
+        held = open("/proc/self/stat", "rb", 0)
+        used = lambda text: sum(map(int, fields(text)[11:13]))
+        before, until = used(held.read()), time.process_time() + 0.05
+        while time.process_time() < until: pass
+        print(used(os.pread(held.fileno(), 4096, 0)) > before, held.seek(0), used(held.read()) > before)
+        starts()
+    else:
+        print("same" if starts() == first else f"{first} became {starts()}")
+child.kill()' `
+
+// TestStartTime: the start time in /proc/PID/stat never changes. The JVM and psutil take a process with another start
+// time for a new one, and do not signal it.
+func TestStartTime(t *testing.T) {
+	t.Parallel()
+	c := startPatient(t, 3)
+	const begin = harness.DialogPrelude + startWatcher + "sleep 600; C=$(ask child)\n"
+	c.Subtest("parent and child", func(c *harness.Cluster) {
+		c.Expect(nil, begin+`for move in "2 $C" "2 $P" "3 $C" "1 $C" "3 $P" "1 $P"; do
+	migrate $move >/dev/null; ask
+done; end`, "^(same\n){6}status 0\n$")
+	})
+	c.Subtest("open file", func(c *harness.Cluster) {
+		c.Expect(nil, begin+`migrate 2 $P >/dev/null; ask hold; migrate 3 $P >/dev/null; ask; ask hold; end`,
+			"^True 0 True\nsame\nTrue 0 True\nstatus 0\n$")
+	})
+	c.Subtest("checkpoint", func(c *harness.Cluster) {
+		c.Expect(nil, begin+`ssi checkpoint --job -k $P img; wait $P 2>/dev/null; run ssi restart img; ask; end`,
+			"^same\nstatus 0\n$")
+	})
+}

@@ -1,0 +1,39 @@
+package usage
+
+import (
+	"fmt"
+	"time"
+
+	"ssi/internal/sys"
+)
+
+// Programs identify a process by its PID and start time, so that time must not change by a single tick. The functions
+// of this file therefore count in whole ticks. See docs/decisions/0135-start-times.md.
+
+// BootEpoch returns the time of this kernel's boot, in ticks since 1970. It changes only if the clock is set.
+func BootEpoch() int64 {
+	const samples = 3
+	var boot, spread time.Duration
+	for i := range samples { // the thread may be preempted between two readings
+		before, now, after := sys.Boottime(), time.Duration(time.Now().UnixNano()), sys.Boottime()
+		if i == 0 || after-before < spread {
+			boot, spread = now-(before+after)/2, after-before
+		}
+	}
+	return int64(boot / Tick)
+}
+
+// BootOffset returns the offset of CLOCK_BOOTTIME in the text of /proc/PID/timens_offsets, in ticks. It is 0 for an
+// empty text.
+func BootOffset(text []byte) int64 {
+	var monotonic, seconds, nanoseconds int64
+	_, _ = fmt.Sscanf(string(text), "monotonic %d %d\nboottime %d %d", &monotonic, &monotonic, &seconds, &nanoseconds)
+	return seconds*int64(time.Second/Tick) + nanoseconds/int64(Tick)
+}
+
+// Started returns when a process first started on any node, in ticks since this kernel's boot. It may be negative.
+func Started(pid int) (int64, error) {
+	stat, err := statOf(pid)
+	more, _ := Uncounted(pid)
+	return stat[statStart] - int64(more.Age/Tick), err
+}
