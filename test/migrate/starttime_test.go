@@ -8,7 +8,7 @@ import (
 
 // startWatcher has a child, and answers each line with "same" if neither start time has changed. The line "hold" makes
 // it keep its stat open, and print whether reading that again shows more CPU time.
-const startWatcher = `run /usr/bin/python3 -uc 'import os, subprocess, sys, time
+const startWatcher = `run python3 -uc 'import os, subprocess, sys, time
 fields = lambda text: text.rsplit(b")", 1)[1].split()
 start = lambda name: fields(open(f"/proc/{name}/stat", "rb").read())[19]
 child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -38,6 +38,11 @@ func TestStartTime(t *testing.T) {
 		c.Expect(nil, begin+`for move in "2 $C" "2 $P" "3 $C" "1 $C" "3 $P" "1 $P"; do
 	migrate $move >/dev/null; ask
 done; end`, "^(same\n){6}status 0\n$")
+	})
+	c.Subtest("onnode", func(c *harness.Cluster) {
+		c.Expect(nil, harness.DialogPrelude+startWatcher+`sh -c 'sleep 0.1; exec onnode 2 sleep 600'; C=$(ask child)
+until [ "$(where_pid $C)" = 2 ]; do sleep 0.01; done; asleep $C
+ask; for n in 3 1; do migrate $n $C >/dev/null; ask; done; end`, "^(same\n){3}status 0\n$")
 	})
 	c.Subtest("open file", func(c *harness.Cluster) {
 		c.Expect(nil, begin+`migrate 2 $P >/dev/null; ask hold; migrate 3 $P >/dev/null; ask; ask hold; end`,

@@ -14,7 +14,7 @@
 // so on) are bind mounts. A view that lacks these submounts is replaced by a plain proc(5) (bare.go). /proc/cluster
 // describes the cluster, /proc/sysvipc lists the objects of all nodes, /proc/locks lists all nodes' locks on shared
 // file systems, and /cluster/nodeN/proc is the procfs of any node. The fdinfo of a file on CFS or in /dev/shm gets the
-// locks that the kernel does not know (fdinfo.go).
+// locks that the kernel does not know (fdinfo.go), and the stat of a migrated process its first start (localstat.go).
 //
 // A remote PID's directory has two kinds of files. The table holds stat, status, statm, cmdline and comm as an
 // unrelated user would see them, and the kernel caches them until they change. All other files are read on the

@@ -13,6 +13,7 @@ import (
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 	"ssi/vproc/trampoline"
+	"ssi/vproc/usage"
 )
 
 // spawnTries is the maximum number of attempts to create a command's process.
@@ -125,6 +126,9 @@ func (a *spawnAttempt) withCallerPID(ctx context.Context, spec *proc.Spec) (int3
 	if err != nil {
 		a.runner.nodeLink.setPlaced(spec.Place.PID, false)
 		return 0, nil, err
+	}
+	if a.req.Started != 0 {
+		_ = usage.SetStarted(int(pid), a.req.Started-usage.BootEpoch()) // a full /run must not prevent the command
 	}
 	a.identity = spec.Place
 	a.io.CloseControl() // a placeholder reports its state, instead of a session leader

@@ -16,6 +16,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/vproc/migrate"
 	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -112,6 +113,9 @@ func readCallerAttributes(call *api.Call, in *api.ExecRequest, req *protocol.Req
 	own, ok := proc.RelativesOf(call.Peer.PID)
 	if in.Files&protocol.AsSurrogate != 0 && ok && inProcessSpace(&call.Peer) {
 		spec.Place, spec.Ignored = protocol.IdentityOf(call.Peer.PID, &own), ignoredBy(call)
+		if started, err := usage.Started(pid); err == nil && spec.Place.PID != 0 {
+			req.Started = usage.BootEpoch() + started
+		}
 	}
 	spec.Nice = int8(20 - prio) // the system call returns 20-nice
 	if spec.Limits, err = proc.LimitsOf(pid); err != nil {

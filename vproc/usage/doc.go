@@ -15,7 +15,8 @@
 // limitTime, but only while it has a process to watch.
 //
 // The kernel reports another process's CPU time in ticks of 10 ms. An entry has one record per child that has an
-// entry. A writer removes an entry no earlier than sweepTime after its process exits.
+// entry. A writer removes an entry no earlier than sweepTime after its process exits, but Of removes one that has only
+// a start time (start.go).
 //
 // The package must never count time twice, trust an entry from a previous owner of a PID, or let tracing affect a
 // parent other than by a delay.

@@ -37,3 +37,12 @@ func Started(pid int) (int64, error) {
 	more, _ := Uncounted(pid)
 	return stat[statStart] - int64(more.Age/Tick), err
 }
+
+// SetStarted makes started the result of Started for a new process, which has replaced one of another node.
+func SetStarted(pid int, started int64) error {
+	stat, err := statOf(pid)
+	if err != nil || stat[statStart] == started {
+		return err
+	}
+	return here.book(pid, Account{Age: time.Duration(stat[statStart]-started) * Tick})
+}

@@ -133,5 +133,8 @@ func (l ledger) of(e proc.Exit, pidfd *os.File) Usage {
 		return u
 	}
 	noted := l.entryOf(who)
+	if noted.More.Age != 0 && noted.sum() == (Usage{}) { // many commands have such an entry, and need it no longer
+		_ = os.Remove(l.path(int(who.PID)))
+	}
 	return u.plus(noted.sum())
 }

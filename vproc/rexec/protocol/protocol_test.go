@@ -31,7 +31,9 @@ func TestRequestSurvivesTheWire(t *testing.T) {
 	lasting := sample(true)
 	lasting.Term.Controls = true
 	lasting.Session = Session{Token: [TokenSize]byte{1, 2, 3}, Caller: 4, Inode: 5}
-	for _, r := range []*Request{sample(false), sample(true), lasting} {
+	started, both := sample(false), sample(false)
+	started.Started, both.Started, both.Locks = 7, 8, "[]"
+	for _, r := range []*Request{sample(false), sample(true), lasting, started, both} {
 		b, err := r.Append(nil)
 		testkit.Must(t, err)
 		got, _, err := ReadOpening(bytes.NewReader(b))

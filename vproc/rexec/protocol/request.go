@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -44,17 +45,38 @@ type Request struct {
 	Recalled bool `json:",omitempty"`
 	// Locks is the payload of KindLocks at the start, or empty if the caller has no lock of any kind.
 	Locks string
+	// Started is the start time of the surrogate in ticks since 1970, or 0.
+	Started int64 `json:",omitempty"`
 }
 
 // InNewTree reports whether the process is in a job for which the target creates every process, unlike in a recall.
 func (r *Request) InNewTree() bool { return r.Adopted && !r.Recalled }
 
-// Request.Locks is encoded as a last environment entry, which older nodes replace. The mark, the bit of SIGKILL in
-// Spec.Ignored, shows that the entry comes from a daemon and not from the user.
+// Request.Started and Request.Locks are encoded as last environment entries, which older nodes replace. Their marks in
+// Spec.Ignored, the bits of signals that cannot be ignored, show that they come from a daemon and not from the user.
 const (
-	locksEntry = "SSI_NODE="
-	locksMark  = 1 << (unix.SIGKILL - 1)
+	extraEntry  = "SSI_NODE="
+	locksMark   = 1 << (unix.SIGKILL - 1)
+	startedMark = 1 << (unix.SIGSTOP - 1)
 )
+
+func addExtra(spec *proc.Spec, mark uint64, value string) {
+	spec.Env, spec.Ignored = append(slices.Clip(spec.Env), extraEntry+value), spec.Ignored|mark
+}
+
+// takeExtra is the inverse of addExtra. It returns "" if spec has no such entry.
+func takeExtra(spec *proc.Spec, mark uint64) string {
+	last := len(spec.Env) - 1
+	if last < 0 || spec.Ignored&mark == 0 {
+		return ""
+	}
+	value, ok := strings.CutPrefix(spec.Env[last], extraEntry)
+	if !ok || value == "" {
+		return ""
+	}
+	spec.Env, spec.Ignored = spec.Env[:last], spec.Ignored&^mark
+	return value
+}
 
 const (
 	requestVersion = 1
@@ -91,8 +113,11 @@ func (r *Request) Append(b []byte) ([]byte, error) {
 		}
 	}
 	spec := r.Spec
+	if r.Started != 0 {
+		addExtra(&spec, startedMark, strconv.FormatInt(r.Started, 10))
+	}
 	if r.Locks != "" {
-		spec.Env, spec.Ignored = append(slices.Clip(spec.Env), locksEntry+r.Locks), spec.Ignored|locksMark
+		addExtra(&spec, locksMark, r.Locks)
 	}
 	b, err := spec.Append(b)
 	if err != nil {
@@ -163,9 +188,10 @@ func decodeRequest(b []byte) (*Request, error) {
 		req.Files&^(NoStdin|SplitStderr|Background) != 0 {
 		return nil, resume.ErrFrame
 	}
-	if last := len(spec.Env) - 1; last >= 0 && spec.Ignored&locksMark != 0 {
-		if locks, ok := strings.CutPrefix(spec.Env[last], locksEntry); ok && locks != "" {
-			req.Locks, spec.Env, spec.Ignored = locks, spec.Env[:last], spec.Ignored&^locksMark
+	req.Locks = takeExtra(spec, locksMark)
+	if started := takeExtra(spec, startedMark); started != "" {
+		if req.Started, err = strconv.ParseInt(started, 10, 64); err != nil || req.Started == 0 {
+			return nil, resume.ErrFrame
 		}
 	}
 	req.Spec = *spec
