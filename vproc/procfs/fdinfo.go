@@ -84,7 +84,7 @@ func (t *tree) lookupInfo(r *fuse.Request, pid id.PID) {
 			r.Error(sys.Errno(err))
 		default:
 			s := &answer{node: processID(0, pid).remote(fileLocked, 0), data: all, at: time.Now(),
-				asker: asker{question: question{pid: pid, path: infoName(pid, fd)}, tid: r.PID, who: t.callerOf(r).who}}
+				asker: asker{question: question{pid: pid, path: infoName(pid, fd)}, tid: r.PID}}
 			t.answers.add(s)
 			t.foundHere(r, s.node, 0)
 		}
