@@ -6,9 +6,9 @@ import (
 	"ssi/test/harness"
 )
 
-// startWatcher has a child, and answers each line with "same" if neither start time has changed. The line "hold" makes
-// it keep its stat open, and print whether reading that again shows more CPU time.
-const startWatcher = `run python3 -uc 'import os, subprocess, sys, time
+// startWatcher has a child, and answers each line with "same" if neither start time has changed. For "hold" it keeps
+// its stat open, and prints whether reading that again shows more CPU time. For "many" it reads it in many threads.
+const startWatcher = `run python3 -uc 'import concurrent.futures, os, subprocess, sys, time
 fields = lambda text: text.rsplit(b")", 1)[1].split()
 start = lambda name: fields(open(f"/proc/{name}/stat", "rb").read())[19]
 child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -17,6 +17,9 @@ first = starts()
 for line in sys.stdin:
     if line == "child\n":
         print(child.pid)
+    elif line == "many\n":
+        with concurrent.futures.ThreadPoolExecutor(300) as pool:
+            print(set(pool.map(start, ["self", os.getpid()] * 1500)) == {first[0]})
     elif line == "hold\n":
         held = open("/proc/self/stat", "rb", 0)
         used = lambda text: sum(map(int, fields(text)[11:13]))
@@ -47,6 +50,9 @@ ask; for n in 3 1; do migrate $n $C >/dev/null; ask; done; end`, "^(same\n){3}st
 	c.Subtest("open file", func(c *harness.Cluster) {
 		c.Expect(nil, begin+`migrate 2 $P >/dev/null; ask hold; migrate 3 $P >/dev/null; ask; ask hold; end`,
 			"^True 0 True\nsame\nTrue 0 True\nstatus 0\n$")
+	})
+	c.Subtest("many readers", func(c *harness.Cluster) {
+		c.Expect(nil, begin+`migrate 2 $P >/dev/null; ask many; end`, "^True\nstatus 0\n$")
 	})
 	c.Subtest("checkpoint", func(c *harness.Cluster) {
 		c.Expect(nil, begin+`ssi checkpoint --job -k $P img; wait $P 2>/dev/null; run ssi restart img; ask; end`,

@@ -88,9 +88,10 @@ func (t *tree) stopsOrLocks(r *fuse.Request, name string) (stops, locks bool) {
 	path, link := t.pathOfCall(r)
 	dir, last := filepath.Split(path)
 	dir = filepath.Base(dir)
+	served := (dir == name || dir == "self") &&
+		(ours(last) || last == files[fileStat].name && t.namesMigrated(r, name))
 	// with a slash behind it, it is followed
-	return link && last == name || ours(last) && (dir == name || dir == "self") ||
-			!link && last == files[fileStat].name && (dir == name || dir == "self") && t.namesMigrated(r, name),
+	return link && last == name || served,
 		!link && dir == files[fileFDInfo].name && t.namesLockable(r, name, path)
 }
 

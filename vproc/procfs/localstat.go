@@ -45,22 +45,28 @@ func (t *tree) serveCorrected(r *fuse.Request, n uint64) {
 		t.replyCorrected(r, a)
 		return
 	}
-	t.wait(r, func(context.Context) {
-		pid := split(n).pid
-		stat, err := t.readAsCaller(r, pid, pidName(pid)+"/"+files[fileStat].name)
-		if err != nil && r.Op == fuse.Lookup {
-			r.Error(unix.ENOENT)
-			return
-		} else if err != nil {
-			r.Error(unix.ESRCH)
-			return
-		}
-		more, _ := usage.Uncounted(int(pid))
-		a := &answer{node: n, data: correctStat(stat, more, t.clocks.offsetOf(r.PID)), at: time.Now(),
-			asker: asker{question: question{pid: pid, path: files[fileStat].name}, tid: r.PID}}
-		t.answers.add(a)
-		t.replyCorrected(r, a)
-	})
+	// The read waits while the process is in execve(2). That is rare, so it is better to risk it here than to fail.
+	if !t.tryWait(r, func(context.Context) { t.readCorrected(r, n) }) {
+		t.readCorrected(r, n)
+	}
+}
+
+// readCorrected answers r from a new copy.
+func (t *tree) readCorrected(r *fuse.Request, n uint64) {
+	pid := split(n).pid
+	stat, err := t.readAsCaller(r, pid, pidName(pid)+"/"+files[fileStat].name)
+	if err != nil && r.Op == fuse.Lookup {
+		r.Error(unix.ENOENT)
+		return
+	} else if err != nil {
+		r.Error(unix.ESRCH)
+		return
+	}
+	more, _ := usage.Uncounted(int(pid))
+	a := &answer{node: n, data: correctStat(stat, more, t.clocks.offsetOf(r.PID)), at: time.Now(),
+		asker: asker{question: question{pid: pid, path: files[fileStat].name}, tid: r.PID}}
+	t.answers.add(a)
+	t.replyCorrected(r, a)
 }
 
 // correctStat is withUsage for a reader whose boot clock is ahead by offset ticks.

@@ -115,16 +115,23 @@ func (t *tree) handle(r *fuse.Request) {
 
 // wait runs f, which answers r, in a goroutine of its own.
 func (t *tree) wait(r *fuse.Request, f func(ctx context.Context)) {
+	if !t.tryWait(r, f) {
+		r.Error(unix.EAGAIN)
+	}
+}
+
+// tryWait is like wait, but does nothing and returns false if too many requests are waiting.
+func (t *tree) tryWait(r *fuse.Request, f func(ctx context.Context)) bool {
 	uid := r.UID
 	if !t.slow.Take(uid, maxSlow, maxSlowUser) {
-		r.Error(unix.EAGAIN)
-		return
+		return false
 	}
 	ctx := r.Context(t.ctx)
 	t.wg.Go(func() {
 		defer t.slow.Give(uid)
 		f(ctx)
 	})
+	return true
 }
 
 // hold makes tell wait: before requests are answered, the kernel may wait for them
