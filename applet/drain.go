@@ -1,6 +1,7 @@
 package applet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"ssi/drain"
 	"ssi/internal/api"
@@ -98,12 +100,44 @@ func (r *drainRun) run(cmd *cobra.Command, arg string, do func(context.Context, 
 	if asJSON, _ := cmd.Flags().GetBool("json"); asJSON {
 		r.out = io.Discard
 	}
-	err = do(cmd.Context(), r.report.Node)
+	err = r.interruptibly(cmd.Context(), func(ctx context.Context) error { return do(ctx, r.report.Node) })
 	return errors.Join(err, output(cmd, r.env, r.report, func(io.Writer) {}))
+}
+
+// notifyInterrupt returns a context that ends at the signals which would end the command. Until stop is called, further
+// signals have no effect, because timeout(1) sends two.
+func notifyInterrupt(ctx context.Context) (_ context.Context, stop func()) {
+	signal.Ignore(unix.SIGPIPE) // Ctrl-C also ends the reader of the output
+	signals := []os.Signal{unix.SIGINT, unix.SIGTERM}
+	if !signal.Ignored(unix.SIGHUP) { // nohup
+		signals = append(signals, unix.SIGHUP)
+	}
+	return signal.NotifyContext(ctx, signals...)
+}
+
+// interruptibly calls do with a context that a signal ends. See drain.Drainer.Lifetime for what then continues.
+func (r *drainRun) interruptibly(ctx context.Context, do func(context.Context) error) error {
+	signalled, stop := notifyInterrupt(ctx)
+	defer stop()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	interrupted := errors.New("the command was interrupted")
+	defer context.AfterFunc(signalled, func() {
+		if !r.dryRun {
+			fmt.Fprintln(r.env.Stderr, "Stopping. If a server has begun to move, its clients follow it first.")
+		}
+		cancel(interrupted)
+	})()
+	err := do(ctx)
+	if err != nil && ctx.Err() != nil && !errors.Is(err, drain.ErrSeparated) {
+		return interrupted
+	}
+	return err
 }
 
 func (r *drainRun) drainer() *drain.Drainer {
 	return &drain.Drainer{Caller: id.PID(os.Getpid()), DryRun: r.dryRun, Force: r.force, Watched: r.watched,
+		Lifetime: context.Background(),
 		Moved: func(m drain.Move) {
 			r.report.Moves = append(r.report.Moves, m)
 			fmt.Fprintln(r.out, m.Describe(r.dryRun))
@@ -123,17 +157,12 @@ func (r *drainRun) drainer() *drain.Drainer {
 
 // shutAndDrain is the command drain. After a failure or an interrupt, it says if the node still refuses work.
 func (r *drainRun) shutAndDrain(ctx context.Context, n id.Node, cause string) error {
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt)
-	defer stop()
 	shut := false
-	err := r.drain(ctx, n, func() error {
+	err := r.drain(ctx, n, func(ctx context.Context) error {
 		err := setState(ctx, r.env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
 		shut = err == nil
 		return err
 	})
-	if err != nil && ctx.Err() != nil {
-		err = errors.New("the drain was interrupted")
-	}
 	if err != nil && shut {
 		fmt.Fprintf(r.out, "Node %d takes no work until `ssi undrain %[1]d`.\n", n)
 	}
@@ -141,7 +170,7 @@ func (r *drainRun) shutAndDrain(ctx context.Context, n id.Node, cause string) er
 }
 
 // drain migrates the jobs of a node, and fails if something would be lost. For shut, see drain.Drainer.Start.
-func (r *drainRun) drain(ctx context.Context, n id.Node, shut func() error) error {
+func (r *drainRun) drain(ctx context.Context, n id.Node, shut func(context.Context) error) error {
 	result, err := r.drainer().Start(ctx, n, shut)
 	if errno.Is(err, errno.NotFound) && !r.dryRun { // the node runs an earlier release
 		told := *r.env
@@ -176,6 +205,13 @@ func (r *drainRun) undrain(ctx context.Context, n id.Node) (err error) {
 		}
 	}
 	r.report.Jobs, err = r.drainer().Refill(ctx, n)
+	if ctx.Err() != nil { // that is the reason of most
+		r.report.Jobs = nil
+		if !r.dryRun {
+			fmt.Fprintf(r.out, "Node %d takes work again. `ssi undrain %[1]d` brings back any remaining jobs.\n", n)
+		}
+		return cmp.Or(err, context.Cause(ctx))
+	}
 	for _, left := range r.report.Jobs {
 		fmt.Fprintf(r.out, "%s cannot return: %s\n", drain.Name(left.Job), left.Reason)
 	}
@@ -217,17 +253,21 @@ func drainBeforeShutdown(ctx context.Context, env *Env, n id.Node, force bool) e
 	// An earlier release hides the processes of a node that is SHUTDOWN.
 	err = r.drainer().Call(ctx, api.MethodSurvey, api.SurveyParams{Node: n}, &api.Survey{})
 	if errno.Is(err, errno.NotFound) || info.State != api.Up {
-		return r.drain(ctx, n, func() error { return nil })
+		return r.interruptibly(ctx, func(ctx context.Context) error {
+			return r.drain(ctx, n, func(context.Context) error { return nil })
+		})
 	}
 	state := api.SetStateParams{Node: n, State: api.Shutdown, Cause: "clusternode_shutdown --drain", UntilReboot: true}
 	shut := false
-	err = r.drain(ctx, n, func() error {
-		shut = true
-		return setState(ctx, env, state)
+	err = r.interruptibly(ctx, func(ctx context.Context) error {
+		return r.drain(ctx, n, func(ctx context.Context) error {
+			shut = true
+			return setState(ctx, env, state)
+		})
 	})
 	if err != nil && shut {
 		state.State, state.Cause = api.Up, "the drain has failed"
-		return errors.Join(err, setState(context.WithoutCancel(ctx), env, state))
+		return errors.Join(err, setState(ctx, env, state))
 	}
 	return err
 }

@@ -16,24 +16,31 @@ import (
 
 // Start is Drain for a node that may still take work. shut must set it to SHUTDOWN. It is not called in a dry run, or
 // if that would cost a job its address, unless the drain is forced.
-func (d *Drainer) Start(ctx context.Context, node id.Node, shut func() error) (*Result, error) {
+func (d *Drainer) Start(ctx context.Context, node id.Node, shut func(context.Context) error) (*Result, error) {
 	if d.DryRun {
 		return d.Drain(ctx, node)
 	}
-	if left, err := d.moveAddressUsers(ctx, node); !d.Force && (err != nil || !left.Empty()) {
+	lasting, release := d.outlast(ctx)
+	defer release()
+	early, main := d.newPass(node), d.newPass(node)
+	if left, err := early.moveAddressUsers(ctx, lasting); !d.Force && (err != nil || !left.Empty()) {
 		return left, err
 	}
-	if err := shut(); err != nil {
+	if main.following = early.following; len(main.following) == 0 {
+		lasting = ctx
+	}
+	if err := shut(lasting); err != nil {
 		return nil, err
 	}
-	return d.Drain(ctx, node)
+	return d.drain(ctx, main)
 }
 
-// moveAddressUsers migrates the jobs that use the address of a service, and returns what is left of that.
-func (d *Drainer) moveAddressUsers(ctx context.Context, node id.Node) (*Result, error) {
-	p, chosen := d.newPass(node), map[id.PID]bool{}
+// moveAddressUsers migrates the jobs that use the address of a service, and returns what is left of that. If
+// one of them is a server, it continues with the context lasting; see outlast.
+func (p *pass) moveAddressUsers(ctx, lasting context.Context) (*Result, error) {
+	chosen := map[id.PID]bool{}
 	for n := 1; ; n++ {
-		survey, err := p.survey(ctx, node)
+		survey, err := p.survey(ctx, p.node)
 		if errno.Is(err, errno.NotFound) { // an earlier release
 			return &Result{}, nil
 		} else if err != nil {
@@ -50,6 +57,9 @@ func (d *Drainer) moveAddressUsers(ctx context.Context, node id.Node) (*Result, 
 			}
 		}
 		for _, job := range left.Jobs {
+			if p.mustFinish(ctx, job) {
+				ctx = lasting
+			}
 			if addr, shared := sharedAddress(job, left.Jobs); shared {
 				p.failures[job.PID] = fmt.Errorf("it shares the address %s with a login", addr)
 			} else if n < maxPasses {

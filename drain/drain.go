@@ -7,7 +7,8 @@
 //
 // Roller does that for one node after another, with a reboot in between.
 //
-// The package has no goroutines or locks. It must never report success unless a survey has found nothing to lose.
+// The package has no locks, and its only goroutine is a timer (outlast). It must never report success unless a
+// survey has found nothing to lose.
 package drain
 
 import (
@@ -45,6 +46,9 @@ type Drainer struct {
 	Call func(ctx context.Context, method string, params, reply any) error
 	// Moved is called after each migration.
 	Moved func(Move)
+	// Lifetime, if set, makes the end of a method's context an interrupt. The jobs that belong with a server that has
+	// begun to move then still follow it, until Lifetime ends or for followTimeout.
+	Lifetime context.Context
 
 	Caller id.PID    // see api.SurveyParams
 	Prefer []id.Node // these get jobs before the other nodes
@@ -92,6 +96,8 @@ type pass struct {
 	servers map[id.Node]id.Node // where the servers of each home node are; nil before findServers
 	holds   bool                // see holdPorts
 
+	following map[id.Node]bool // the home nodes of the servers that have moved
+
 	lastTarget id.Node          // of the last job that has moved
 	objects    map[string]error // the outcomes of moveObjects, by name
 	forced     bool             // the jobs that stay are given up
@@ -104,7 +110,12 @@ type pass struct {
 
 // Drain migrates the jobs of a node. The node must already refuse new work, unless this is a dry run.
 func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
-	result, err := d.newPass(node).run(ctx)
+	return d.drain(ctx, d.newPass(node))
+}
+
+func (d *Drainer) drain(ctx context.Context, first *pass) (*Result, error) {
+	node := first.node
+	result, err := first.run(ctx)
 	if err != nil || !d.Force || d.DryRun || len(result.Jobs) == 0 {
 		return result, err
 	}
@@ -130,7 +141,8 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 
 func (d *Drainer) newPass(node id.Node) *pass {
 	return &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
-		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}, objects: map[string]error{}}
+		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}, objects: map[string]error{},
+		following: map[id.Node]bool{}}
 }
 
 // run migrates jobs until none is left that can move.
@@ -138,14 +150,26 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 	p.draining = !p.DryRun
 	release := p.holdPorts(ctx)
 	defer release()
+	lasting, cancel := p.outlast(ctx)
+	defer cancel()
+	lastingIf := func(is bool) context.Context {
+		if is {
+			return lasting
+		}
+		return ctx
+	}
+	var survey api.Survey
 	for range maxPasses {
-		survey, err := p.survey(ctx, p.node)
-		if err != nil {
+		next, err := p.survey(lastingIf(len(p.following) > 0), p.node)
+		if err != nil && lasting.Err() != nil {
+			break
+		} else if err != nil {
 			return nil, err
 		}
+		survey = next
 		tried := false
 		for _, job := range p.serversFirst(survey.Jobs) {
-			tried = p.try(ctx, job) || tried
+			tried = p.try(lastingIf(p.mustFinish(ctx, job)), job) || tried
 		}
 		if p.DryRun {
 			p.moveObjects(ctx, survey)
@@ -158,7 +182,9 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 			break
 		}
 	}
-	release()
+	if release(); ctx.Err() != nil {
+		return nil, p.interrupted(ctx, survey)
+	}
 	return p.settle(ctx)
 }
 

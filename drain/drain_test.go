@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -23,6 +24,8 @@ type fakeCluster struct {
 	away   id.PID   // has a surrogate on its home node
 	shm    []string // the files of every node
 	events []string
+
+	addresses []netip.Addr // of the server
 }
 
 const jobOf2, jobOf3 = id.PID(2<<15 + 7), id.PID(3<<15 + 7)
@@ -53,10 +56,14 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 			if pid == c.away && pid.Home() == p.Node {
 				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Away: map[id.PID]id.Node{pid: host}})
 			} else if host == p.Node {
-				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid},
-					Server: pid == c.server})
+				job := api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}}
+				if pid == c.server {
+					job.Server, job.Addresses = true, c.addresses
+				}
+				s.Jobs = append(s.Jobs, job)
 			}
 		}
+		slices.SortFunc(s.Jobs, func(a, b api.Job) int { return int(a.PID - b.PID) })
 	case api.MigrateFrom:
 		if p.PID == c.pinned {
 			return errors.New("it is pinned")

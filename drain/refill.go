@@ -44,10 +44,12 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 }
 
 // refill migrates the adopted jobs of a home node there, and returns those that stay. If one of them is a server, all
-// return or none.
+// return or none, even after an interrupt.
 func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 	var returned, failed []api.Job
 	defer p.holdPorts(ctx)()
+	lasting, release := p.outlast(ctx)
+	defer release()
 	for range maxAttempts {
 		survey, err := p.survey(ctx, p.node)
 		if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
@@ -57,7 +59,10 @@ func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 		for _, job := range p.serversFirst(survey.Jobs) {
 			if job.Kind != api.JobFree || job.Home() != home || len(job.PIDs) == 0 {
 				continue
-			} else if p.failures[job.PID] = p.returnJob(ctx, job); p.failures[job.PID] != nil {
+			} else if p.mustFinish(ctx, job) {
+				ctx = lasting
+			}
+			if p.failures[job.PID] = p.returnJob(ctx, job); p.failures[job.PID] != nil {
 				failed = append(failed, job)
 			} else {
 				returned = append(returned, job)
@@ -95,15 +100,15 @@ func (p *pass) reunite(ctx context.Context, returned []api.Job, stayed api.Job) 
 	defer home.holdPorts(ctx)()
 	survey, err := home.survey(ctx, home.node)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%s %w: %w", Name(stayed), ErrSeparated, err)
 	}
 	for _, job := range home.serversFirst(survey.Jobs) {
 		if !slices.ContainsFunc(returned, func(r api.Job) bool { return slices.Contains(job.PIDs, r.PID) }) {
 			continue
 		}
 		if err := home.migrate(ctx, job, home.node, p.node, job.PIDs, true); err != nil {
-			return back, fmt.Errorf("%s has returned without job %d, which may need it at 127.0.0.1: %w", Name(job),
-				stayed.PID, err)
+			return back, fmt.Errorf("%s %w, and job %d cannot go back to it: %w", Name(stayed), ErrSeparated,
+				job.PID, err)
 		}
 		p.failures[job.PID] = fmt.Errorf("it stays with job %d, because they may use the same server", stayed.PID)
 		back = append(back, job)

@@ -39,6 +39,8 @@ type Roller struct {
 	Yield func(context.Context) error
 	// HasRoot reports whether a node has mounted the users' root.
 	HasRoot func(context.Context, id.Node) bool
+	// Lifetime is Drainer.Lifetime. It must end when this node is no longer the leader.
+	Lifetime context.Context
 }
 
 // roll is one call of Roller.Run.
@@ -106,7 +108,7 @@ func (r *roll) drainer(ctx context.Context) *Drainer {
 		}
 	}
 	return &Drainer{Call: r.Call, Caller: r.Caller, Watched: true, Force: r.Force, Prefer: r.Nodes[:r.Done],
-		Moved: moved}
+		Moved: moved, Lifetime: r.Lifetime}
 }
 
 func (r *roll) status(ctx context.Context, node id.Node) (s *api.ClusterStatus, info api.NodeInfo, err error) {
@@ -185,7 +187,7 @@ func (r *roll) drain(ctx context.Context, node id.Node) error {
 	}) {
 		return r.yield(ctx)
 	}
-	result, err := r.drainer(ctx).Start(ctx, node, func() error {
+	result, err := r.drainer(ctx).Start(ctx, node, func(ctx context.Context) error {
 		if r.Before.Drained {
 			return nil
 		}

@@ -89,7 +89,7 @@ func (p *pass) findServers(ctx context.Context) error {
 // serverMoved records the node that has adopted a server.
 func (p *pass) serverMoved(job api.Job, to id.Node) {
 	p.serverLeft(job)
-	p.servers[job.Home()] = to
+	p.servers[job.Home()], p.following[job.Home()] = to, true
 }
 
 func (p *pass) serverLeft(job api.Job) {

@@ -106,6 +106,7 @@ func (r rollingReboot) roll(ctx context.Context) error {
 		return err
 	}
 	round, revision := r.load(view)
+	leading := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	watched := make(chan struct{})
 	go func() {
@@ -117,7 +118,7 @@ func (r rollingReboot) roll(ctx context.Context) error {
 		})
 	}()
 	defer func() { cancel(); <-watched }()
-	roller := drain.Roller{Self: c.Self(), Call: callLocal, HasRoot: r.hasRoot,
+	roller := drain.Roller{Self: c.Self(), Call: callLocal, HasRoot: r.hasRoot, Lifetime: leading,
 		Yield: func(ctx context.Context) error { return c.Yield(ctx, 0) },
 		Store: func(ctx context.Context, round *api.Round) (err error) {
 			revision, err = r.store(ctx, round, revision)
