@@ -30,6 +30,9 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	for _, member := range members {
 		b.terminals[member.PID] = member.Terminal
 	}
+	if m.hasSuccessorIn(members) { // the job has just left as a command, and tidy has not run since
+		m.tidyNow()
+	}
 	if err = b.start(ctx); err != nil {
 		return err
 	}
@@ -56,6 +59,16 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 		}
 	}
 	return err
+}
+
+// hasSuccessorIn reports whether a successor keeps the ID of a member's session in use. m.mu must be held.
+func (m *Maker) hasSuccessorIn(members []Member) bool {
+	for _, s := range m.all {
+		if s.successor && slices.ContainsFunc(members, func(o Member) bool { return o.Session == s.session }) {
+			return true
+		}
+	}
+	return false
 }
 
 // EndJob ends the placeholders of a job that have not become processes.

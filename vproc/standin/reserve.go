@@ -103,6 +103,11 @@ func (m *Maker) YieldReserved(pid int32) bool {
 func (m *Maker) Tidy() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.tidyNow()
+}
+
+// tidyNow is Tidy while m.mu is held.
+func (m *Maker) tidyNow() {
 	m.endUnneeded()
 	for pid := range m.dying {
 		if isZombie(pid) || isStandIn(int(pid)) && m.all[pid] == nil {

@@ -418,6 +418,22 @@ func TestSessionWithoutLeader(t *testing.T) {
 	})
 }
 
+// TestJobFollowsItsCommand: a command returns as a job right after it has left, when the successor of its session's
+// leader is still here.
+func TestJobFollowsItsCommand(t *testing.T) {
+	k := start(t)
+	c := k.create(shell(proc.Place{PID: 40001, Parent: 1, Group: 40001, Session: 40000}, "echo; read x"))
+	c.line()
+	k.m.Gone(40000)
+	testkit.Eventually(t, "the placeholders are being tidied", func() bool { return len(k.m.wake) == 0 })
+	k.m.Tidy() // it waits for that
+	testkit.Must(t, c.in.Close())
+	testkit.Eventually(t, "the command has left", func() bool { return !exists(40001) })
+	job := []Member{{PID: 40001, Parent: 1, Group: 40001, Session: 40000}}
+	defer k.m.EndJob(job)
+	testkit.Must(t, k.m.CreateJob(t.Context(), job))
+}
+
 // StandIn reports whether a stand-in has this PID.
 func (m *Maker) StandIn(pid int32) bool {
 	m.mu.Lock()
