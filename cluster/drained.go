@@ -5,6 +5,7 @@ import (
 
 	"ssi/cluster/member"
 	"ssi/cluster/registry"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 )
 
@@ -20,9 +21,13 @@ func (c *Cluster) Drain(ctx context.Context, n id.Node, cause string) (id.Epoch,
 	return epoch, err
 }
 
-// Undrain sets a node to UP.
+// Undrain sets a node to UP. A node whose state does not allow that stays drained.
 func (c *Cluster) Undrain(ctx context.Context, n id.Node, cause string) (id.Epoch, error) {
-	if _, drained := c.Drained(n); drained || c.members.Load().Get(n).State == member.Shutdown {
+	state := c.members.Load().Get(n).State
+	if _, drained := c.Drained(n); drained && state != member.Up && !state.Settable(member.Up) {
+		return 0, errno.New(errno.Invalid, "set state", n, "it is %v, and stays drained; try again after its boot",
+			state)
+	} else if drained || state == member.Shutdown {
 		if _, err := c.Registry().Txn(ctx, true, nil, registry.DeleteOp(keyDrained(n))); err != nil {
 			return 0, err
 		}
