@@ -79,6 +79,8 @@ type Result struct {
 	Jobs    []Remnant `json:"jobs,omitempty"`
 	Objects []string  `json:"objects,omitempty"`
 	Logins  []api.Job `json:"logins,omitempty"` // idle shells, whose end loses no work
+
+	dryRun bool
 }
 
 // Empty reports whether no work would be lost with the node.
@@ -91,6 +93,11 @@ type pass struct {
 	attempts map[id.PID]int     // by api.Job.PID
 	failures map[id.PID]error   // likewise
 	gathered map[id.PID]id.Node // likewise: where its members were, and where it therefore goes first
+
+	recalledFrom map[id.PID]id.Node // by process; see scatter
+	names        map[id.PID]string  // see nameAwayJobs
+	obstacles    map[id.PID]error   // see checkTempFiles
+	rehearsed    map[id.PID]bool    // the processes that a dry run has reported as able to move
 
 	waiting []api.Job           // the servers of the last survey that have not moved
 	servers map[id.Node]id.Node // where the servers of each home node are; nil before findServers
@@ -105,6 +112,9 @@ type pass struct {
 
 	separate  bool             // see api.SurveyParams
 	draining  bool             // the pass is a drain, and no dry run
+	refilling bool             // the pass is part of an undrain
+	shut      bool             // see noteUndrain
+	overtaken error            // likewise
 	sharedTmp map[id.Node]bool // api.Survey.SharedTmp of the nodes that have been surveyed
 }
 
@@ -116,11 +126,12 @@ func (d *Drainer) Drain(ctx context.Context, node id.Node) (*Result, error) {
 func (d *Drainer) drain(ctx context.Context, first *pass) (*Result, error) {
 	node := first.node
 	result, err := first.run(ctx)
-	if err != nil || !d.Force || d.DryRun || len(result.Jobs) == 0 {
+	if err != nil || !d.Force || len(result.Jobs) == 0 {
 		return result, err
 	}
 	p := d.newPass(node)
 	p.separate = true // one job that cannot move must not hold back the others
+	p.rehearsed, p.names = first.rehearsed, first.names
 	if result, err = p.run(ctx); err != nil {
 		return nil, err
 	}
@@ -129,7 +140,9 @@ func (d *Drainer) drain(ctx context.Context, first *pass) (*Result, error) {
 			result.Jobs[i].Forced = p.toAny(ctx, r.Job, false, r.Job.PID.Home()) == nil
 		}
 	}
-	p.forced = true
+	if p.forced = true; d.DryRun { // run has tried the objects
+		return result, context.Cause(ctx)
+	}
 	if survey, err := p.survey(ctx, node); err == nil && p.moveObjects(ctx, survey) {
 		result.Objects = slices.DeleteFunc(result.Objects, func(name string) bool {
 			err, tried := p.objects[name]
@@ -142,7 +155,8 @@ func (d *Drainer) drain(ctx context.Context, first *pass) (*Result, error) {
 func (d *Drainer) newPass(node id.Node) *pass {
 	return &pass{Drainer: d, node: node, attempts: map[id.PID]int{}, failures: map[id.PID]error{},
 		gathered: map[id.PID]id.Node{}, sharedTmp: map[id.Node]bool{}, objects: map[string]error{},
-		following: map[id.Node]bool{}}
+		following: map[id.Node]bool{}, recalledFrom: map[id.PID]id.Node{}, names: map[id.PID]string{},
+		obstacles: map[id.PID]error{}, rehearsed: map[id.PID]bool{}}
 }
 
 // run migrates jobs until none is left that can move.
@@ -171,7 +185,9 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 		for _, job := range p.serversFirst(survey.Jobs) {
 			tried = p.try(lastingIf(p.mustFinish(ctx, job)), job) || tried
 		}
-		if p.DryRun {
+		if p.overtaken != nil {
+			return nil, p.overtaken
+		} else if p.DryRun {
 			p.moveObjects(ctx, survey)
 			survey.Jobs = slices.DeleteFunc(survey.Jobs, func(j api.Job) bool {
 				return p.failures[j.PID] == nil && j.Kind != api.JobIdleLogin
@@ -184,6 +200,8 @@ func (p *pass) run(ctx context.Context) (*Result, error) {
 	}
 	if release(); ctx.Err() != nil {
 		return nil, p.interrupted(ctx, survey)
+	} else if !p.Force { // otherwise they are about to leave
+		p.scatter(ctx, survey)
 	}
 	return p.settle(ctx)
 }
@@ -193,20 +211,34 @@ func (p *pass) survey(ctx context.Context, node id.Node) (s api.Survey, err erro
 		Drained: p.draining && node == p.node}
 	if err = p.Call(ctx, api.MethodSurvey, params, &s); err == nil {
 		p.sharedTmp[node] = s.SharedTmp
+		p.nameAwayJobs(s.Jobs)
 		return s, nil
 	}
 	var status api.ClusterStatus
 	if params.Drained && p.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status) == nil {
 		if info, _ := status.Find(node); info.State == api.Up {
-			return s, fmt.Errorf("node %d was set to UP during the drain (%s)", node, info.Cause)
+			return s, setToUp(info)
 		}
 	}
 	return s, errno.New(errno.KindOf(err), "list the jobs", node, "%w", withoutOrigin(err))
 }
 
-// checkTempFiles returns an error if a job of the pass's node might not find its temporary files on a target.
-func (p *pass) checkTempFiles(ctx context.Context, job api.Job, to id.Node) error {
+func setToUp(info api.NodeInfo) error {
+	return fmt.Errorf("node %d was set to UP during the drain (%s)", info.Node, info.Cause)
+}
+
+// checkTempFiles returns an error if a job of the pass's node might not find its temporary files after a migration.
+// That is only a guess, so the error also has the obstacle that a dry run finds.
+func (p *pass) checkTempFiles(ctx context.Context, job api.Job, m api.MigrateFrom) error {
+	to := m.To
 	if job.TempFile != "" {
+		if _, tried := p.obstacles[job.PID]; !tried {
+			m.DryRun, m.HoldPorts = true, false
+			p.obstacles[job.PID] = reasonOf(p.Call(ctx, api.MethodMigrateFrom, m, &api.Migrated{}))
+		}
+		if err := p.obstacles[job.PID]; err != nil {
+			return fmt.Errorf("%v; it may also need the node-local file %q", err, job.TempFile)
+		}
 		return fmt.Errorf("it may need the node-local file %q; wait for the job, or remove the file", job.TempFile)
 	} else if !p.sharedTmp[p.node] {
 		return nil
@@ -245,7 +277,7 @@ func (p *pass) settle(ctx context.Context) (r *Result, err error) {
 }
 
 func (p *pass) result(s api.Survey) *Result {
-	r := &Result{Jobs: slices.Clone(p.stranded)}
+	r := &Result{Jobs: slices.Clone(p.stranded), dryRun: p.DryRun}
 	for _, job := range s.Jobs {
 		if job.Kind == api.JobIdleLogin {
 			r.Logins = append(r.Logins, job)
@@ -265,7 +297,7 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 	}
 	var err error
 	switch {
-	case job.Kind == api.JobIdleLogin:
+	case job.Kind == api.JobIdleLogin, p.rehearsed[job.PID]:
 		return false
 	case job.Kind == api.JobLogin:
 		p.failures[job.PID] = errors.New("it uses the terminal of a login; end it, or start it with nohup")
@@ -297,44 +329,12 @@ func (p *pass) try(ctx context.Context, job api.Job) bool {
 	if p.failures[job.PID] = err; err != nil || len(job.Away) == 0 {
 		p.attempts[job.PID]++
 	}
+	if p.DryRun && err == nil {
+		for _, pid := range slices.AppendSeq(slices.Clone(job.PIDs), maps.Keys(job.Away)) {
+			p.rehearsed[pid] = true
+		}
+	}
 	return true
-}
-
-// gather brings the members of a job back from the other nodes.
-func (p *pass) gather(ctx context.Context, job api.Job) error {
-	byNode := map[id.Node][]id.PID{}
-	for pid, n := range job.Away {
-		byNode[n] = append(byNode[n], pid)
-	}
-	for _, n := range slices.Sorted(maps.Keys(byNode)) {
-		if err := p.recall(ctx, job, n, byNode[n]); err != nil {
-			return fmt.Errorf("its processes on node %d cannot return: %w", n, err)
-		}
-		p.gathered[job.PID] = n
-	}
-	return nil
-}
-
-// recall brings back the members of a job that run on node n, with the children that they have created there.
-func (p *pass) recall(ctx context.Context, job api.Job, n id.Node, pids []id.PID) error {
-	survey, err := p.survey(ctx, n)
-	if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release
-		return err
-	}
-	for _, there := range survey.Jobs {
-		for _, pid := range there.Callers {
-			if !slices.Contains(pids, pid) {
-				continue
-			} else if err := p.migrate(ctx, job, n, p.node, []id.PID{pid}, true); err != nil {
-				return err
-			}
-			pids = slices.DeleteFunc(pids, func(other id.PID) bool { return other == pid })
-		}
-	}
-	if len(pids) == 0 {
-		return nil
-	}
-	return p.migrate(ctx, job, n, p.node, pids, false)
 }
 
 // toAny migrates a job to the first node that takes it, and otherwise returns the first error. first may be 0.
@@ -348,6 +348,8 @@ func (p *pass) toAny(ctx context.Context, job api.Job, adopt bool, first id.Node
 	targets, err := p.targets(ctx, cmp.Or(required, first))
 	if err != nil {
 		return err
+	} else if p.overtaken != nil && !p.serverIsAway(ctx, job) {
+		return p.overtaken
 	} else if targets[0] == required && !p.separate && !job.Server {
 		targets = targets[:1]
 	}
@@ -377,6 +379,7 @@ func (p *pass) targets(ctx context.Context, first id.Node) (nodes []id.Node, err
 	if err := p.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
 		return nil, err
 	}
+	p.noteUndrain(&status)
 	remove := func(match func(api.Load) bool) { loads.Loads = slices.DeleteFunc(loads.Loads, match) }
 	remove(func(l api.Load) bool {
 		info, _ := status.Find(l.Node)
@@ -401,8 +404,9 @@ func (p *pass) targets(ctx context.Context, first id.Node) (nodes []id.Node, err
 }
 
 func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids []id.PID, adopt bool) error {
+	m := p.migration(job, from, to, pids, adopt)
 	if from == p.node && !p.Force {
-		if err := p.checkTempFiles(ctx, job, to); err != nil {
+		if err := p.checkTempFiles(ctx, job, m); err != nil {
 			return err
 		}
 	}
@@ -411,13 +415,23 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 			return err
 		}
 	}
+	return p.request(ctx, job, m)
+}
+
+// migration returns the request for some processes of a job.
+func (p *pass) migration(job api.Job, from, to id.Node, pids []id.PID, adopt bool) api.MigrateFrom {
 	if from != p.node || p.draining { // then the services have left, or are leaving
 		job.Addresses = nil
 	}
+	return api.MigrateFrom{Node: from, Addresses: job.Addresses, PID: pids[0], With: pids[1:], To: to, Job: adopt,
+		DryRun: p.DryRun, AsIfUp: p.DryRun && p.refilling, HoldPorts: p.holds && from == p.node}
+}
+
+// request performs a migration, and reports it.
+func (p *pass) request(ctx context.Context, job api.Job, m api.MigrateFrom) error {
 	var done api.Migrated
-	err := p.Call(ctx, api.MethodMigrateFrom, api.MigrateFrom{Node: from, Addresses: job.Addresses,
-		PID: pids[0], With: pids[1:], To: to, Job: adopt, DryRun: p.DryRun,
-		HoldPorts: p.holds && from == p.node}, &done)
+	job.Addresses = m.Addresses
+	err := p.Call(ctx, api.MethodMigrateFrom, m, &done)
 	if err == nil && len(done.With) > 0 {
 		p.Moved(Move{job, done.With})
 	}
@@ -425,7 +439,12 @@ func (p *pass) migrate(ctx context.Context, job api.Job, from, to id.Node, pids 
 		p.stranded = append(p.stranded,
 			Remnant{Job: job, Reason: "its address has not followed it: " + done.Stranded})
 	}
-	if e, ours := errors.AsType[*errno.Error](err); ours { // the caller names the job and its node
+	return reasonOf(err)
+}
+
+// reasonOf returns the error of a migration without the job and its node, which the caller names.
+func reasonOf(err error) error {
+	if e, ours := errors.AsType[*errno.Error](err); ours {
 		_, reason, _ := strings.Cut(e.Text, "cannot migrate the processes: ")
 		return errno.New(e.Kind, "", 0, "%s", cmp.Or(reason, e.Text))
 	}

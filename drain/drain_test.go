@@ -26,6 +26,8 @@ type fakeCluster struct {
 	events []string
 
 	addresses []netip.Addr // of the server
+	tied      id.PID       // can migrate, but cannot be adopted
+	tempFile  string       // of every job
 }
 
 const jobOf2, jobOf3 = id.PID(2<<15 + 7), id.PID(3<<15 + 7)
@@ -54,9 +56,13 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 		}
 		for pid, host := range c.hosts {
 			if pid == c.away && pid.Home() == p.Node {
-				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Away: map[id.PID]id.Node{pid: host}})
+				s.Jobs = append(s.Jobs, api.Job{Kind: api.JobFree, PID: pid, Name: "surrogate",
+					Away: map[id.PID]id.Node{pid: host}})
 			} else if host == p.Node {
-				job := api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}}
+				job := api.Job{Kind: api.JobFree, PID: pid, PIDs: []id.PID{pid}, TempFile: c.tempFile}
+				if pid == c.away {
+					job.Kind, job.Name = api.JobGuests, "guest"
+				}
 				if pid == c.server {
 					job.Server, job.Addresses = true, c.addresses
 				}
@@ -67,8 +73,12 @@ func (c *fakeCluster) call(_ context.Context, _ string, params, reply any) error
 	case api.MigrateFrom:
 		if p.PID == c.pinned {
 			return errors.New("it is pinned")
+		} else if p.PID == c.tied && p.Job {
+			return errors.New("it is tied")
 		} else if !p.DryRun {
-			c.hosts[p.PID], c.away = p.To, 0
+			if c.hosts[p.PID], c.away = p.To, 0; !p.Job && p.To != p.PID.Home() {
+				c.away = p.PID
+			}
 		}
 		reply.(*api.Migrated).With = []api.Migration{{From: p.Node, To: p.To}}
 	case api.SetStateParams:
@@ -224,4 +234,80 @@ func TestObjectsThatWaitAreNoObstacle(t *testing.T) {
 		testkit.Must(t, err)
 		testkit.Equal(t, "the result", result.Describe(3), []string{`Job 98311 ("") depends on node 3: it is pinned`})
 	})
+}
+
+// describe drains node 3, and returns what the command prints.
+func (c *fakeCluster) describe(t *testing.T, d Drainer) (lines []string) {
+	t.Helper()
+	d.Call = c.call
+	d.Moved = func(m Move) {
+		before, _, _ := strings.Cut(m.Describe(d.DryRun), ", with")
+		lines = append(lines, before)
+	}
+	result, err := d.Drain(t.Context(), 3)
+	testkit.Must(t, err)
+	return append(lines, result.Describe(3)...)
+}
+
+func TestForcedDryRun(t *testing.T) {
+	c := newFakeCluster()
+	c.hosts[jobOf2], c.tied = 3, jobOf3
+	testkit.Equal(t, "the output", c.describe(t, Drainer{DryRun: true, Force: true}), []string{
+		`Job 65543 ("") could move from node 3 to node 1`, `Job 98311 ("") could move from node 3 to node 1`,
+		`Job 98311 ("") would run elsewhere, but lose what it still uses on node 3: it is tied`})
+	testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 3, jobOf3: 3})
+}
+
+// TestGatheredJobDoesNotStay: a drain that fails must not leave more on its node than was there.
+func TestGatheredJobDoesNotStay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster()
+		c.hosts, c.away, c.tied, c.tempFile = map[id.PID]id.Node{jobOf3: 2}, jobOf3, jobOf3, "/var/tmp/log"
+		lines := c.describe(t, Drainer{})
+		testkit.Equal(t, "its host", c.hosts[jobOf3], 2)
+		if last := lines[len(lines)-1]; !strings.HasPrefix(last, `Job 98311 ("guest") depends on node 3: it is tied`) {
+			t.Errorf("the result is %q", last)
+		}
+	})
+}
+
+func TestGatheredJobHasItsName(t *testing.T) {
+	c := newFakeCluster()
+	c.hosts[jobOf3], c.away = 2, jobOf3
+	testkit.Equal(t, "its move", c.describe(t, Drainer{})[0], `Job 98311 ("guest") has moved from node 2 to node 3`)
+}
+
+// TestTempFileHidesNoObstacle: the file is only a guess.
+func TestTempFileHidesNoObstacle(t *testing.T) {
+	const file = `need the node-local file "/var/tmp/log"`
+	for tied, want := range map[id.PID]string{0: "it may " + file + "; wait for the job, or remove the file",
+		jobOf3: "it is tied; it may also " + file} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newFakeCluster()
+			c.tied, c.tempFile = tied, "/var/tmp/log"
+			testkit.Equal(t, "the output", c.describe(t, Drainer{}),
+				[]string{`Job 98311 ("") depends on node 3: ` + want})
+			testkit.Equal(t, "its host", c.hosts[jobOf3], 3)
+		})
+	}
+}
+
+// TestUndrainStopsDrain: the clients stay with their server, whether the undrain has brought that back or missed it.
+func TestUndrainStopsDrain(t *testing.T) {
+	for _, host := range []id.Node{1, 3} {
+		c := newFakeCluster()
+		c.hosts, c.server = map[id.PID]id.Node{server3: 3, client3: 3, stranger: 3}, server3
+		c.status.Nodes[2].State = api.Shutdown
+		d := Drainer{Moved: func(Move) { c.status.Nodes[2].State, c.hosts[server3] = api.Up, host }}
+		d.Call = func(ctx context.Context, method string, params, reply any) error {
+			if p, is := params.(api.SurveyParams); is && p.Drained && c.status.Nodes[2].State == api.Up {
+				return errors.New("it still takes work")
+			}
+			return c.call(ctx, method, params, reply)
+		}
+		if _, err := d.Drain(t.Context(), 3); !strings.Contains(fmt.Sprint(err), "set to UP during the drain") {
+			t.Errorf("the error is %v", err)
+		}
+		testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{server3: host, client3: host, stranger: 3})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"ssi/internal/api"
@@ -51,4 +52,22 @@ func (p *pass) interrupted(ctx context.Context, last api.Survey) error {
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// noteUndrain sets p.overtaken if the node has been undrained during its drain.
+func (p *pass) noteUndrain(status *api.ClusterStatus) {
+	info, _ := status.Find(p.node)
+	if p.shut = p.shut || info.State == api.Shutdown; p.draining && p.shut && info.State == api.Up {
+		p.overtaken = setToUp(info)
+	}
+}
+
+// serverIsAway reports whether the drain has moved a server of a job's home, and no undrain has brought that back.
+func (p *pass) serverIsAway(ctx context.Context, job api.Job) bool {
+	host := p.servers[job.Home()]
+	if !p.following[job.Home()] || host == 0 {
+		return false
+	}
+	survey, _ := p.survey(ctx, host) // a node that cannot answer cannot adopt the job either
+	return slices.ContainsFunc(survey.Jobs, func(j api.Job) bool { return isServer(j) && j.Home() == job.Home() })
 }

@@ -47,6 +47,7 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 // return or none, even after an interrupt.
 func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 	var returned, failed []api.Job
+	p.refilling = true
 	defer p.holdPorts(ctx)()
 	lasting, release := p.outlast(ctx)
 	defer release()
@@ -56,6 +57,7 @@ func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 			return nil, err
 		}
 		failed = nil
+		before := len(returned)
 		for _, job := range p.serversFirst(survey.Jobs) {
 			if job.Kind != api.JobFree || job.Home() != home || len(job.PIDs) == 0 {
 				continue
@@ -70,7 +72,10 @@ func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 		}
 		if len(p.stranded) > 0 {
 			return nil, fmt.Errorf("%s has returned, but %s", Name(p.stranded[0].Job), p.stranded[0].Reason)
-		} else if len(failed) == 0 || retry.Pause(ctx, refillPause) != nil {
+		}
+		// After a success it looks again, because a drain that it has overtaken may have delivered another job.
+		if p.DryRun || len(failed) == 0 && len(returned) == before ||
+			len(failed) > 0 && retry.Pause(ctx, refillPause) != nil {
 			break
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 // Name returns the words with which a sentence about a job begins.
 func Name(job api.Job) string {
-	if _, away := job.Away[job.PID]; away { // job.Name is that of a surrogate
+	if _, away := job.Away[job.PID]; away && job.Name == "" {
 		return fmt.Sprintf("Job %d", job.PID)
 	} else if n := len(job.PIDs) + len(job.Away); n > 1 {
 		return fmt.Sprintf("Job %d (%q, %d processes)", job.PID, job.Name, n)
@@ -51,7 +51,9 @@ func (r *Result) Describe(node id.Node) (lines []string) {
 	}
 	for _, left := range r.Jobs {
 		format := "%s depends on node %d: %s"
-		if left.Forced {
+		if left.Forced && r.dryRun {
+			format = "%s would run elsewhere, but lose what it still uses on node %d: %s"
+		} else if left.Forced {
 			format = "%s runs elsewhere, but loses what it still uses on node %d: %s"
 		}
 		lines = append(lines, fmt.Sprintf(format, Name(left.Job), node, left.Reason))

@@ -106,7 +106,10 @@ func (s *Services) followers(ctx context.Context, m api.MigrateFrom) (names []st
 	if err != nil {
 		return nil, err
 	}
-	here := flagged()
+	here, to := flagged(), m.To
+	if m.AsIfUp && m.DryRun { // a drained node accepts no services
+		to = 0
+	}
 	for _, addr := range m.Addresses {
 		i := slices.IndexFunc(here, func(name string) bool {
 			p, err := parseAddress(addressOf(name))
@@ -114,7 +117,7 @@ func (s *Services) followers(ctx context.Context, m api.MigrateFrom) (names []st
 		})
 		if i < 0 {
 			return nil, errno.New(errno.Unavailable, "", 0, "no service on the node has its address %s any more", addr)
-		} else if err := s.checkMove(&state, here[i], m.To); err != nil {
+		} else if err := s.checkMove(&state, here[i], to); err != nil {
 			return nil, errno.New(errno.KindOf(err), "", 0, "it uses the address %s of %s, which cannot follow it: %v",
 				addr, here[i], err)
 		}

@@ -164,6 +164,8 @@ type MigrateProcess struct {
 
 	// HoldPorts makes clients wait at the ports of a job's listeners, until MethodReleasePorts. It requires root.
 	HoldPorts bool `json:"hold_ports,omitempty"`
+	// AsIfUp makes the dry run of a job ignore that the target is drained.
+	AsIfUp bool `json:"as_if_up,omitempty"`
 }
 
 // When the memory of a process that moves is sent.

@@ -30,3 +30,26 @@ print(p.stderr.read(), p.wait(), sep="")' `
 	c.Expect(nil, interrupt+"drain"+where, said+"1\n1\n$")
 	c.Expect(nil, interrupt+"undrain"+where, said+"2\n2\n$")
 }
+
+// TestDryRunsMatchRealOnes: drain --force and undrain do what their dry runs say. A job that has been forced off a
+// node stays away from it.
+func TestDryRunsMatchRealOnes(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, "cd /; setsid -f setpriv --reuid 4242 sleep 9041 </dev/null >/dev/null 2>&1")
+	c.WaitProcesses(2, "sleep 9041", 1)
+	c.Script(1, "ssi drain 2")
+	c.Expect(nil, "ssi undrain -n 2; clusternode_getstate 2", "^Job .* could move from node 1 to node 2.*\nSHUTDOWN\n$")
+	c.ExpectStatus(nil, "migrate --dry-run -j 2 $(pgrep -xf 'sleep 9041')", 1, "^$", "drained")
+	c.Expect(nil, "ssi undrain 2", "^Job .* has moved from node 1 to node 2")
+
+	c.Script(2, "cd /; setsid -f sleep 9042 </dev/null >/dev/null 2>&1 3>/var/tmp/log")
+	c.WaitProcesses(2, "sleep 9042", 1)
+	const where = "where_pid $(pgrep -xf 'sleep 9042')"
+	c.ExpectStatus(nil, "ssi drain -n 2", 1, `depends on node 2: .*descriptor 3.*; it may also need`, "would be lost")
+	c.Expect(nil, "ssi drain -n -f 2; "+where, "^(Job .* could move .*\n){2}Job .* would run elsewhere, but lose .*\n2\n$")
+	c.Expect(nil, "ssi drain -f 2; "+where, "^(Job .* has moved .*\n){2}Job .* runs elsewhere, but loses (?s:.*)\n1\n$")
+	c.ExpectStatus(nil, "ssi drain 2", 1, `\("sleep"\) depends on node 2`, "would be lost")
+	c.Expect(nil, where, "^1\n$")
+}

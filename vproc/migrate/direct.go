@@ -31,7 +31,7 @@ func (g group) connectDirect(ctx context.Context, eng *Engine) bool {
 
 func (m *source) connect(ctx context.Context, eng *Engine) error {
 	connType := byte(protocol.ConnMigration)
-	if m.recalled != 0 {
+	if m.recalled != 0 || m.AsIfUp && m.DryRun {
 		connType = protocol.ConnRecall
 	}
 	conn, err := eng.dial(ctx, m.To, connType)
