@@ -28,6 +28,7 @@ type drainReport struct {
 	Node  id.Node      `json:"node"`
 	Moves []drain.Move `json:"moves"`
 	drain.Result
+	Error string `json:"error,omitempty"` // why the command has failed
 }
 
 // drainRun is one run of a command that drains or refills a node.
@@ -53,7 +54,10 @@ It migrates as a whole, keeps its PIDs, and no longer depends on the node. Comma
 other nodes return there.
 
 drain names everything that would still be lost with the node, and then fails. With
---force, it migrates those processes anyway if it can, and succeeds. Requires root.`,
+--force, it migrates those processes anyway if it can, and succeeds. Requires root.
+
+Ctrl-C stops the drain, but first lets the jobs that may use a server at 127.0.0.1
+follow it, if that has begun to move.`,
 		Example: `  ssi drain -n 3     what would happen
   ssi drain 3 && clusternode_shutdown -r -N 3
   ssi undrain 3`,
@@ -78,7 +82,9 @@ func newUndrain(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "undrain [-n] NODE",
 		Long: `undrain lets a drained node take work again, and brings back the jobs that began
-there. A job that cannot return is named, and keeps running where it is. Requires root.`,
+there. A job that cannot return is named, and keeps running where it is. A server
+returns with the jobs that may use it at 127.0.0.1 or not at all, even after Ctrl-C.
+The node must be running. Requires root.`,
 		Example: `  ssi undrain 3`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -100,7 +106,17 @@ func (r *drainRun) run(cmd *cobra.Command, arg string, do func(context.Context, 
 	if asJSON, _ := cmd.Flags().GetBool("json"); asJSON {
 		r.out = io.Discard
 	}
-	err = r.interruptibly(cmd.Context(), func(ctx context.Context) error { return do(ctx, r.report.Node) })
+	if err = r.interruptibly(cmd.Context(), func(ctx context.Context) error {
+		s, err := Status(ctx, r.env)
+		if err != nil {
+			return err
+		} else if err := checkRunning(s, r.report.Node); err != nil {
+			return err
+		}
+		return do(ctx, r.report.Node)
+	}); err != nil {
+		r.report.Error = err.Error()
+	}
 	return errors.Join(err, output(cmd, r.env, r.report, func(io.Writer) {}))
 }
 
@@ -159,12 +175,16 @@ func (r *drainRun) drainer() *drain.Drainer {
 func (r *drainRun) shutAndDrain(ctx context.Context, n id.Node, cause string) error {
 	shut := false
 	err := r.drain(ctx, n, func(ctx context.Context) error {
-		err := setState(ctx, r.env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
-		shut = err == nil
-		return err
+		shut = true // a request that fails may still take effect
+		return setState(ctx, r.env, api.SetStateParams{Node: n, State: api.Shutdown, Cause: cause})
 	})
-	if err != nil && shut {
-		fmt.Fprintf(r.out, "Node %d takes no work until `ssi undrain %[1]d`.\n", n)
+	if err == nil || !shut {
+		return err
+	}
+	if s, unknown := Status(context.WithoutCancel(ctx), r.env); unknown == nil {
+		if info, _ := s.Find(n); info.State != api.Up {
+			fmt.Fprintf(r.out, "Node %d takes no work until `ssi undrain %[1]d`.\n", n)
+		}
 	}
 	return err
 }

@@ -24,6 +24,7 @@ func now() time.Time { return time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC) }
 // fakeDaemon is a node daemon with canned answers; scripts change its mood.
 type fakeDaemon struct {
 	facts api.Facts
+	round api.Round
 
 	server *api.Server
 	served chan error
@@ -98,6 +99,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	d.handleDevices()
 	d.handleCFS()
 	d.handleIPC()
+	d.handleDrains()
 	d.server.Handle(api.MethodClusterWatch, d.watch)
 	d.server.Handle(api.MethodRegistryWatch, d.watchRegistry)
 	go func() { d.served <- d.server.Serve(l) }()
@@ -156,6 +158,9 @@ func (d *fakeDaemon) mood(words []string) error {
 		for i := range d.status.Nodes {
 			d.status.Nodes[i].State = api.Down
 		}
+	case "round": // round JSON
+		d.round = api.Round{}
+		return json.Unmarshal([]byte(words[1]), &d.round)
 	case "fail": // fail METHOD KIND TEXT…
 		kinds := map[string]errno.Kind{"noquorum": errno.NoQuorum, "permission": errno.Permission, "exists": errno.Exists, "full": errno.Full}
 		d.fail[words[1]] = errno.New(kinds[words[2]], "", 0, "%s", strings.Join(words[3:], " "))

@@ -51,12 +51,22 @@ func workingNodes(ctx context.Context, env *Env, s *api.ClusterStatus, named []s
 		n, err := nodeArg(ctx, env, arg)
 		if err != nil {
 			return nil, err
-		} else if info, _ := s.Find(n); !info.Works() {
-			return nil, fmt.Errorf("node %d is not UP; see `cluster`", n)
+		} else if err := checkRunning(s, n); err != nil {
+			return nil, err
 		}
 		nodes[n] = true
 	}
 	return nodes, nil
+}
+
+// checkRunning fails unless a node is UP or drained.
+func checkRunning(s *api.ClusterStatus, n id.Node) error {
+	if info, found := s.Find(n); !found || info.State == api.NeverUp {
+		return fmt.Errorf("there is no node %d; `cluster` lists the nodes", n)
+	} else if !info.Works() {
+		return fmt.Errorf("node %d is %s; try again when it has booted", n, info.State)
+	}
+	return nil
 }
 
 // choose finds the nodes, of which the one with init comes last, and asks what they run.

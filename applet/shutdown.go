@@ -62,7 +62,8 @@ line of the running kernel.
 the quorum, hands over the leadership, moves the jobs away like ssi drain, reboots,
 waits until the node is healthy, and brings the jobs back. A node starts its next
 kernel by kexec if it can. The leader carries out the round, so it survives this
-command. It stops at the first problem. With -f it goes on even if work would be lost.`,
+command, and Ctrl-C. It stops at the first problem. With -f it goes on even if work
+or the quorum would be lost; the nodes still shut down cleanly.`,
 		Example: `  reboot
   reboot --kernel /boot/vmlinuz-6.12 --initrd /boot/initrd.img-6.12
   ssi reboot --rolling --dry-run
@@ -70,9 +71,9 @@ command. It stops at the first problem. With -f it goes on even if work would be
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case round.misused():
-				return Usagef("--node, --dry-run, --resume, --cancel and --firmware require --rolling")
+				return Usagef("--node, --dry-run, --resume, --cancel, --firmware and --json require --rolling")
 			case round.on:
-				return round.run(cmd.Context(), force)
+				return round.run(cmd, force)
 			case kernel != "":
 				if err := boot.LoadKernel(kernel, initrd, line); err != nil {
 					return err
@@ -88,7 +89,8 @@ command. It stops at the first problem. With -f it goes on even if work would be
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&force, "force", "f", false, "act immediately, without contacting PID 1")
+	f.BoolVarP(&force, "force", "f", false,
+		"act immediately, without contacting PID 1; with --rolling: go on even if work or the quorum would be lost")
 	f.BoolVarP(&kexec, "kexec", "k", false, "start the kernel that is loaded already")
 	f.StringVar(&kernel, "kernel", "", "load this kernel `FILE` and start it")
 	f.StringVar(&initrd, "initrd", "", "initramfs `FILE` for --kernel")

@@ -113,7 +113,7 @@ func TestRoundStopsAndResumes(t *testing.T) {
 		round := c.roll(t, api.Round{}, start)
 		testkit.Equal(t, "before the pinned job", c.events, []string{"reboot 1", "reboot 2"})
 		if !strings.Contains(round.Stopped, "node 3: work would be lost") ||
-			!strings.Contains(round.Log[len(round.Log)-1], "it is pinned") {
+			!strings.Contains(round.Log[len(round.Log)-2], "it is pinned") {
 			t.Fatalf("the round: %+v", round)
 		}
 		if _, err := Change(round, start); err == nil {
@@ -127,6 +127,7 @@ func TestRoundStopsAndResumes(t *testing.T) {
 		c.pinned = 0
 		round = c.roll(t, round, api.RoundParams{Action: api.RoundResume, Firmware: true})
 		testkit.Equal(t, "finished", round.Finished(), true)
+		testkit.Equal(t, "the last sentence", round.Log[len(round.Log)-1], "Nodes 1-3 have rebooted.")
 		testkit.Equal(t, "the events", c.events, []string{"reboot 1", "reboot 2", "reset 3"})
 		testkit.Equal(t, "the hosts", c.hosts, map[id.PID]id.Node{jobOf2: 2, jobOf3: 3})
 	})

@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/human"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
@@ -204,7 +205,8 @@ func (r *roll) drain(ctx context.Context, node id.Node) error {
 		r.say("`ssi drain -n %d` lists %d more.", node, len(lines)-maxObstacles)
 	}
 	if !result.Empty() && !r.Force {
-		return errors.New("work would be lost with it; end that, or use --force")
+		r.say("End that work, or resume the round with --force.")
+		return errors.New("work would be lost with it")
 	}
 	if s, _, err = r.status(ctx, node); err != nil { // the drain may have taken long
 		return err
@@ -294,10 +296,13 @@ func (r *roll) refill(ctx context.Context, node id.Node) error {
 			r.say("%s cannot return: %s", Name(left.Job), left.Reason)
 		}
 	}
-	if r.Phase, r.Done = api.PhaseCheck, r.Done+1; len(r.Nodes) == 1 {
+	if r.Phase, r.Done = api.PhaseCheck, r.Done+1; !r.Finished() {
+		return nil
+	}
+	if r.Ended = time.Now(); len(r.Nodes) == 1 {
 		r.say("Node %d has rebooted.", node)
-	} else if r.Finished() {
-		r.say("All %d nodes have rebooted.", len(r.Nodes))
+	} else {
+		r.say("Nodes %s have rebooted.", human.Nodes(slices.Sorted(slices.Values(r.Nodes))))
 	}
 	return nil
 }

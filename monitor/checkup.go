@@ -75,7 +75,7 @@ func (m *Monitor) Snapshot(ctx context.Context) (health.Snapshot, error) {
 	// A joining node may not answer checkups yet, but its machine report says what it is waiting for.
 	if !slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool { return n.State == api.ComingUp }) {
 		if s, ok := m.Checkups(ctx, status); ok {
-			s.Facts.Failures = m.watchServices().Failures
+			s.Facts.Failures, s.Facts.Round = m.watchServices().Failures, m.c.Round()
 			return s, nil
 		}
 	}

@@ -23,7 +23,7 @@ func (m *Monitor) facts(ctx context.Context, _ struct{}) (all api.Facts, _ error
 		}
 		all.Nodes = append(all.Nodes, a.Reply)
 	}
-	all.Failures = m.watchServices().Failures
+	all.Failures, all.Round = m.watchServices().Failures, m.c.Round()
 	return all, nil
 }
 

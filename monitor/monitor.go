@@ -28,6 +28,7 @@ type Config struct {
 	Program      func() api.UpgradeStatus
 	Director     func() (id.Node, []netip.Addr)
 	Certificates func() []api.Certificate
+	Round        func() *api.RoundProgress
 	// Served is where users have the disks that this node serves, by where it has mounted them.
 	Served func() map[string]string
 

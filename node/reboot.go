@@ -155,6 +155,12 @@ func (r rollingReboot) hasRoot(ctx context.Context, n id.Node) bool {
 	return has
 }
 
+// progress implements monitor.Config.Round.
+func (r rollingReboot) progress() *api.RoundProgress {
+	round, _ := r.load(r.cluster.Registry().Stale())
+	return round.Progress()
+}
+
 // status reports a stopped round, on the leader.
 func (r rollingReboot) status() (p api.PartInfo) {
 	round, _ := r.load(r.cluster.Registry().Stale())

@@ -15,7 +15,7 @@ import (
 func (a *assembly) addWeb(c monitor.Config, self *host.Self, local *api.Server) *web.Service {
 	var view *web.Service
 	c.Cluster, c.Version, c.Rack, c.StateDir, c.CFS = a.cluster, a.version, a.cfg.Rack, a.cfg.StateDir, a.files.Status
-	c.Services = service.Statuses
+	c.Services, c.Round = service.Statuses, rollingReboot{a}.progress
 	c.Machine = func() []byte { return self.Encoded(a.status()) }
 	c.Support = func(ctx context.Context) map[string]string { return support.Collect(ctx, host.LoadConfig) }
 	c.Certificates = func() []api.Certificate {

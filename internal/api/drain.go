@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"net/netip"
+	"time"
 
 	"ssi/internal/id"
 )
@@ -119,11 +120,21 @@ type Round struct {
 	Force     bool       `json:"force,omitempty"`
 	Firmware  bool       `json:"firmware,omitempty"`
 	Caller    id.PID     `json:"caller,omitempty"`
+	Ended     time.Time  `json:"ended,omitzero"` // when its last node was finished
 
 	Log     []string `json:"log,omitempty"`     // the latest sentences about its progress
 	Omitted int      `json:"omitted,omitempty"` // the number of earlier ones
 
 	Before RoundBaseline `json:"before"`
+}
+
+// RoundProgress is what the health model needs of a Round that is not finished.
+type RoundProgress struct {
+	Node    id.Node `json:"node"` // the current one
+	Done    int     `json:"done"`
+	Total   int     `json:"total"`
+	Drains  bool    `json:"drains,omitempty"` // it may have drained or rebooted the node
+	Stopped bool    `json:"stopped,omitempty"`
 }
 
 // RoundBaseline is what was true before the next node of a Round was drained.
@@ -147,6 +158,15 @@ const (
 
 // Finished reports whether no node is left.
 func (r *Round) Finished() bool { return r.Done >= len(r.Nodes) }
+
+// Progress returns nil if the round is finished.
+func (r *Round) Progress() *RoundProgress {
+	if r.Finished() {
+		return nil
+	}
+	return &RoundProgress{Node: r.Nodes[r.Done], Done: r.Done, Total: len(r.Nodes), Drains: r.Phase != PhaseCheck,
+		Stopped: r.Stopped != ""}
+}
 
 // Active reports whether the leader is working on the round.
 func (r *Round) Active() bool { return !r.Finished() && r.Stopped == "" }

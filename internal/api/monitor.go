@@ -16,6 +16,7 @@ const (
 type Facts struct {
 	Nodes    []NodeFacts      `json:"nodes"`
 	Failures []ServiceFailure `json:"failures,omitempty"` // as in ServiceState
+	Round    *RoundProgress   `json:"round,omitempty"`    // the rolling reboot, if one is in progress
 }
 
 // NodeFacts is what a node knows of itself beside its NodeInfo and Load. If Error is set, only Node and Earlier are

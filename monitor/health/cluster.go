@@ -50,15 +50,37 @@ func (e *evaluation) member(n api.NodeInfo) {
 		e.add(level, Node, n.Node, "see its log", "%s has been joining for %s: %s", n.Name, long,
 			cmp.Or(n.Phase, cause))
 	case api.Shutdown:
-		e.add(Warning, Node, n.Node, fmt.Sprintf("to return it to service: ssi undrain %d", n.Node),
+		e.add(Warning, Node, n.Node,
+			cmp.Or(e.roundAdvice(n), fmt.Sprintf("to return it to service: ssi undrain %d", n.Node)),
 			"%s has accepted no new work for %s: %s", n.Name, long, cause)
 	default:
 		todo := fmt.Sprintf("switch it on, or remove it permanently: ssi cluster revoke %d", n.Node)
-		e.add(Warning, Node, n.Node, todo, "%s has been %s for %s: %s", n.Name, n.State, long, cause)
+		e.add(Warning, Node, n.Node, cmp.Or(e.roundAdvice(n), todo), "%s has been %s for %s: %s", n.Name, n.State,
+			long, cause)
 	}
 	if n.ClockOffset != nil && n.ClockOffset.Abs() >= clockTolerance {
 		e.add(Warning, Clock, n.Node, "see [time] in ssi.toml", "the clock of %s is off by %v", n.Name,
 			n.ClockOffset.Round(time.Millisecond))
+	}
+}
+
+// roundAdvice returns what to do about the state of a node if that is due to a rolling reboot, and otherwise "".
+func (e *evaluation) roundAdvice(n api.NodeInfo) string {
+	switch r := e.Facts.Round; {
+	case r == nil || r.Node != n.Node || !r.Drains:
+	case !r.Stopped:
+		return "wait for the rolling reboot"
+	case n.State == api.Shutdown:
+		return "resume or cancel the rolling reboot first"
+	}
+	return ""
+}
+
+// round reports an active rolling reboot. The leader's subsystem reports one that has stopped.
+func (e *evaluation) round() {
+	if r := e.Facts.Round; r != nil && !r.Stopped {
+		e.add(Notice, Node, r.Node, "`ssi reboot --rolling --resume` shows its progress",
+			"a rolling reboot is in progress, at node %d (%d of %d)", r.Node, r.Done+1, r.Total)
 	}
 }
 

@@ -76,6 +76,7 @@ func (s Snapshot) Findings(now time.Time) []Finding {
 	for _, n := range s.Status.Nodes {
 		e.member(n)
 	}
+	e.round()
 	e.network()
 	for _, n := range s.Status.Nodes {
 		e.machine(n)

@@ -68,3 +68,28 @@ func TestFindings(t *testing.T) {
 		}
 	}
 }
+
+// TestAdviceDuringRound: an undrain of the node that a rolling reboot works on would stop the round.
+func TestAdviceDuringRound(t *testing.T) {
+	for _, test := range []struct {
+		state   api.State
+		stopped bool
+		want    string
+	}{
+		{api.Shutdown, false, `warning n2 .*\| wait for the rolling reboot\nnotice .* at node 2 \(1 of 3\).*--resume.*\n`},
+		{api.Down, false, `warning n2 .*\| wait for the rolling reboot\nnotice .*\n`},
+		{api.Shutdown, true, `warning n2 .*\| resume or cancel the rolling reboot first\n`},
+		{api.Down, true, `warning n2 .*\| switch it on.*\n`},
+	} {
+		s := Snapshot{Status: &api.ClusterStatus{Serving: true, Quorum: true,
+			Nodes: []api.NodeInfo{{Node: 2, Name: "n2", State: test.state}}}}
+		s.Facts.Round = &api.RoundProgress{Node: 2, Total: 3, Drains: true, Stopped: test.stopped}
+		got := ""
+		for _, f := range s.Findings(time.Now()) {
+			got += fmt.Sprintln(f.Level, f.What, "|", f.Todo)
+		}
+		if !regexp.MustCompile("^" + test.want + "$").MatchString(got) {
+			t.Errorf("got\n%swant\n%s", got, test.want)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/internal/testkit"
 	"ssi/test/harness"
 )
 
@@ -52,4 +53,24 @@ func TestDryRunsMatchRealOnes(t *testing.T) {
 	c.Expect(nil, "ssi drain -f 2; "+where, "^(Job .* has moved .*\n){2}Job .* runs elsewhere, but loses (?s:.*)\n1\n$")
 	c.ExpectStatus(nil, "ssi drain 2", 1, `\("sleep"\) depends on node 2`, "would be lost")
 	c.Expect(nil, where, "^1\n$")
+}
+
+// TestRoundTellsItsState: ssi status, an interrupted command and a late --resume all say where a round is.
+func TestRoundTellsItsState(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, "cd /; setsid -f sleep 9043 </dev/null >/dev/null 2>&1 3>/run/local")
+	c.WaitProcesses(2, "sleep 9043", 1)
+	c.ExpectStatus(nil, "ssi reboot --rolling --node 2 --json", 1, `"stopped": "node 2: work would be lost`,
+		"would be lost with it. `ssi reboot --rolling --resume` continues")
+	c.WaitOutput(1, "ssi status; true", "resume or cancel the rolling reboot first")
+	c.Expect(nil, `/usr/bin/python3 -c 'import signal, subprocess as sp
+p = sp.Popen("ssi reboot --rolling --resume -f".split(), stdout=sp.PIPE, stderr=sp.PIPE, text=True)
+p.stdout.readline(); p.send_signal(signal.SIGINT); print(p.stderr.read(), p.wait(), sep="")'; ssi status; true`,
+		`^reboot: the round goes on.*\n1\n(?s:.*)a rolling reboot is in progress`)
+	waitRebooted(c, 2)
+	c.WaitOutput(1, "clreg get "+api.KeyRound, "Node 2 has rebooted")
+	c.Expect(nil, "ssi reboot --rolling --resume", "^The last rolling reboot finished .* ago.\nNode 2 has rebooted.\n$")
 }

@@ -65,7 +65,7 @@ func TestRollingReboot(t *testing.T) {
 	for n := range 3 {
 		waitRebooted(c, n+1)
 	}
-	c.WaitMatch(1, "clreg get "+api.KeyRound, "All 3 nodes have rebooted")
+	c.WaitMatch(1, "clreg get "+api.KeyRound, "Nodes 1-3 have rebooted")
 	log := c.Script(1, "clreg get "+api.KeyRound)
 	t.Log(strings.ReplaceAll(log, `","`, "\n"))
 	logPauses(t, log)

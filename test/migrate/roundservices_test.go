@@ -42,7 +42,7 @@ ssh-keygen -q -t ed25519 -N "" -f /srv/key; cp /srv/key.pub /srv/w/.ssh/authoriz
 	for n := range 3 {
 		waitRebooted(c, n+1)
 	}
-	c.WaitMatch(1, "clreg get "+api.KeyRound, "All 3 nodes have rebooted")
+	c.WaitMatch(1, "clreg get "+api.KeyRound, "Nodes 1-3 have rebooted")
 	c.Expect(nil, "ssi undrain 2", `^(Job .* has moved .*\n)+Node 2 takes work again.\n$`)
 	c.ExpectEqual("the processes", c.Script(2, "localview "+processes), before)
 	c.Script(3, "touch /srv/w/go")

@@ -171,7 +171,7 @@ func TestRollingUpgrade(t *testing.T) {
 	fails("unlisted", "cannot verify the file")
 	fails("mute", "the program is not ssi; no node was changed")
 	fails("foreign", "does not run on the node")
-	fails("--node 7 B", "node 7 is not UP")
+	fails("--node 7 B", "there is no node 7")
 	c.ExpectStatus(nil, "setpriv --reuid 1 ssi upgrade B", 1, "^$", "only root may")
 	c.Must(3, "sh", "-c", "sed -i.good '1i colour = 1' /etc/ssi/ssi.toml")
 	fails("B", `\(3\): ssi \S+ would not start: /etc/ssi/ssi.toml:1:1: .*no node was changed`)
