@@ -120,8 +120,8 @@ func (r *drainRun) run(cmd *cobra.Command, arg string, do func(context.Context, 
 	return errors.Join(err, output(cmd, r.env, r.report, func(io.Writer) {}))
 }
 
-// notifyInterrupt returns a context that ends at the signals which would end the command. Until stop is called, further
-// signals have no effect, because timeout(1) sends two.
+// notifyInterrupt returns a context that ends at the signals which would end the command. Until stop is called,
+// further signals have no effect, because timeout(1) sends two.
 func notifyInterrupt(ctx context.Context) (_ context.Context, stop func()) {
 	signal.Ignore(unix.SIGPIPE) // Ctrl-C also ends the reader of the output
 	signals := []os.Signal{unix.SIGINT, unix.SIGTERM}

@@ -90,7 +90,7 @@ or the quorum would be lost; the nodes still shut down cleanly.`,
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&force, "force", "f", false,
-		"act immediately, without contacting PID 1; with --rolling: go on even if work or the quorum would be lost")
+		"act immediately, without contacting PID 1; with --rolling: accept a loss of work or quorum")
 	f.BoolVarP(&kexec, "kexec", "k", false, "start the kernel that is loaded already")
 	f.StringVar(&kernel, "kernel", "", "load this kernel `FILE` and start it")
 	f.StringVar(&initrd, "initrd", "", "initramfs `FILE` for --kernel")

@@ -76,7 +76,8 @@ func TestAdviceDuringRound(t *testing.T) {
 		stopped bool
 		want    string
 	}{
-		{api.Shutdown, false, `warning n2 .*\| wait for the rolling reboot\nnotice .* at node 2 \(1 of 3\).*--resume.*\n`},
+		{api.Shutdown, false,
+			`warning n2 .*\| wait for the rolling reboot\nnotice .* at node 2 \(1 of 3\).*--resume.*\n`},
 		{api.Down, false, `warning n2 .*\| wait for the rolling reboot\nnotice .*\n`},
 		{api.Shutdown, true, `warning n2 .*\| resume or cancel the rolling reboot first\n`},
 		{api.Down, true, `warning n2 .*\| switch it on.*\n`},

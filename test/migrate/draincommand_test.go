@@ -41,7 +41,8 @@ func TestDryRunsMatchRealOnes(t *testing.T) {
 	c.Script(2, "cd /; setsid -f setpriv --reuid 4242 sleep 9041 </dev/null >/dev/null 2>&1")
 	c.WaitProcesses(2, "sleep 9041", 1)
 	c.Script(1, "ssi drain 2")
-	c.Expect(nil, "ssi undrain -n 2; clusternode_getstate 2", "^Job .* could move from node 1 to node 2.*\nSHUTDOWN\n$")
+	c.Expect(nil, "ssi undrain -n 2; clusternode_getstate 2",
+		"^Job .* could move from node 1 to node 2.*\nSHUTDOWN\n$")
 	c.ExpectStatus(nil, "migrate --dry-run -j 2 $(pgrep -xf 'sleep 9041')", 1, "^$", "drained")
 	c.Expect(nil, "ssi undrain 2", "^Job .* has moved from node 1 to node 2")
 
@@ -49,8 +50,10 @@ func TestDryRunsMatchRealOnes(t *testing.T) {
 	c.WaitProcesses(2, "sleep 9042", 1)
 	const where = "where_pid $(pgrep -xf 'sleep 9042')"
 	c.ExpectStatus(nil, "ssi drain -n 2", 1, `depends on node 2: .*descriptor 3.*; it may also need`, "would be lost")
-	c.Expect(nil, "ssi drain -n -f 2; "+where, "^(Job .* could move .*\n){2}Job .* would run elsewhere, but lose .*\n2\n$")
-	c.Expect(nil, "ssi drain -f 2; "+where, "^(Job .* has moved .*\n){2}Job .* runs elsewhere, but loses (?s:.*)\n1\n$")
+	c.Expect(nil, "ssi drain -n -f 2; "+where,
+		"^(Job .* could move .*\n){2}Job .* would run elsewhere, but lose .*\n2\n$")
+	c.Expect(nil, "ssi drain -f 2; "+where,
+		"^(Job .* has moved .*\n){2}Job .* runs elsewhere, but loses (?s:.*)\n1\n$")
 	c.ExpectStatus(nil, "ssi drain 2", 1, `\("sleep"\) depends on node 2`, "would be lost")
 	c.Expect(nil, where, "^1\n$")
 }
@@ -72,5 +75,6 @@ p.stdout.readline(); p.send_signal(signal.SIGINT); print(p.stderr.read(), p.wait
 		`^reboot: the round goes on.*\n1\n(?s:.*)a rolling reboot is in progress`)
 	waitRebooted(c, 2)
 	c.WaitOutput(1, "clreg get "+api.KeyRound, "Node 2 has rebooted")
-	c.Expect(nil, "ssi reboot --rolling --resume", "^The last rolling reboot finished .* ago.\nNode 2 has rebooted.\n$")
+	c.Expect(nil, "ssi reboot --rolling --resume",
+		"^The last rolling reboot finished .* ago.\nNode 2 has rebooted.\n$")
 }

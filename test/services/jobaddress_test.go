@@ -77,6 +77,7 @@ func TestDrainMovesServiceAddress(t *testing.T) {
 			s.Expect(nil, "ssi drain -n 2", "and the address "+o.vip+`(?s:.*)Node 2 could be drained`)
 			s.Expect(nil, "ssi drain 2", "and the address "+o.vip+`(?s:.*)Node 2 is drained`)
 			works("after the drain")
+			s.Expect(nil, "ssi undrain -n 2", "could move .* and the address "+o.vip)
 			s.Script(1, "ssi undrain 2")
 			testkit.Equal(t, "the node after the undrain", s.hostOf(pid), 2)
 			works("after the undrain")
