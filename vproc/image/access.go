@@ -33,8 +33,7 @@ func (s *Snapshot) CheckAccess() error {
 // mayOpen fails unless the process could itself open its files below a root directory. If found is not nil, it has
 // the files that the process will get; their paths may already lead to others.
 func (p *Process) mayOpen(root int, found []int) error {
-	c := p.Credentials
-	user := sys.Credentials{UID: uint32(c.Users[3]), GID: uint32(c.Groups[3]), Groups: c.supplementary()}
+	user := p.fileUser()
 	check := func(i int, in *Inode) error {
 		fd, err := lookIn(root, in.Path)
 		if err != nil {
@@ -58,6 +57,12 @@ func (p *Process) mayOpen(root int, found []int) error {
 		}
 		return nil
 	})
+}
+
+// fileUser returns the credentials with which the process opens files.
+func (p *Process) fileUser() sys.Credentials {
+	c := p.Credentials
+	return sys.Credentials{UID: uint32(c.Users[3]), GID: uint32(c.Groups[3]), Groups: c.supplementary()}
 }
 
 // accessTo returns the mode of access(2) that the process needs for an inode.

@@ -60,7 +60,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 		s, err := Take(p, survey, own.Filters, Leaving{})
 		if err == nil {
 			defer s.Close()
-			err = CheckNoUndo(p)
+			err = cmp.Or(CheckNoUndo(p), s.PrepareRestart())
 		}
 		if err == nil {
 			err = save(s)
