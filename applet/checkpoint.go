@@ -18,6 +18,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/whole"
 	"ssi/vproc/checkpoint"
 	"ssi/vproc/image"
@@ -63,14 +64,19 @@ func save(ctx context.Context, env *Env, pid id.PID, path string, kill, job bool
 	if node, err := os.ReadFile(fmt.Sprintf("/proc/%d/where", pid)); err == nil && !bytes.Equal(node, here) {
 		return fmt.Errorf("it runs on another node; use `onnode %s ssi checkpoint`", bytes.TrimSpace(node))
 	}
-	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+	var st unix.Stat_t
+	if unix.Lstat(path, &st) == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
+	replaced := sys.FileID{Device: st.Dev, Inode: st.Ino}
 	defer meanwhile(env, "writing "+path)()
 	if job || os.Geteuid() != 0 || len(proc.Children(int32(pid))) > 0 {
-		return saveJob(ctx, env, api.CheckpointJob{PID: pid, Kill: kill}, path)
+		return saveJob(ctx, env, api.CheckpointJob{PID: pid, Kill: kill, Replaces: replaced}, path)
 	}
 	return image.Checkpoint(ctx, int(pid), kill, func(s *image.Snapshot) error {
+		if err := s.CheckDestination(replaced); err != nil {
+			return err
+		}
 		return whole.Create(path, 0o600, func(f *os.File) error { return s.Save(f) })
 	})
 }

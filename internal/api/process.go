@@ -4,6 +4,7 @@ import (
 	"syscall"
 
 	"ssi/internal/id"
+	"ssi/internal/sys"
 )
 
 // Methods of the process space. Everybody may call all of them; what a call may
@@ -26,6 +27,8 @@ const (
 type CheckpointJob struct {
 	PID  id.PID `json:"pid"`
 	Kill bool   `json:"kill,omitempty"` // end them once the caller has stored the image
+	// Replaces is the file that the image will replace, if any. The job must not use it.
+	Replaces sys.FileID `json:"replaces,omitzero"`
 }
 
 // RestartJob asks to restart an image on this node.

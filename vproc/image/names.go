@@ -6,6 +6,7 @@ import (
 	"iter"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -140,4 +141,14 @@ func (p *Process) checkDirectory(root int) error {
 		defer func() { _ = unix.Close(fd) }()
 		return unix.Faccessat2(fd, "", unix.X_OK, unix.AT_EMPTY_PATH|unix.AT_EACCESS)
 	})
+}
+
+// CheckDestination fails if the image would replace a file that the process uses. file is zero if the image is new.
+func (s *Snapshot) CheckDestination(file sys.FileID) error {
+	isInode := func(in *Inode) bool { return in.Device == file.Device && in.Number == file.Inode }
+	isOpen := func(f *openFile) bool { return f.stat.Dev == file.Device && f.stat.Ino == file.Inode }
+	if file != (sys.FileID{}) && (slices.ContainsFunc(s.Inodes, isInode) || slices.ContainsFunc(s.open, isOpen)) {
+		return errors.New("the image would replace a file that it has open or mapped; choose another name")
+	}
+	return nil
 }

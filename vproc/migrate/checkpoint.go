@@ -33,8 +33,9 @@ import (
 type checkpointOrder struct {
 	Key []byte // see package checkpoint
 
-	Save *order // nil for a restart
-	Kill bool
+	Save     *order // nil for a restart
+	Kill     bool
+	Replaces sys.FileID // see api.CheckpointJob
 
 	Trusted bool          // see api.RestartJob
 	Rights  *image.Rights // nil for root
@@ -60,7 +61,8 @@ func (co *Coordinator) SaveJob(ctx context.Context, call *api.Call, in api.Check
 		return err
 	}
 	defer co.end(group{m})
-	return co.passClient(ctx, call, &checkpointOrder{Key: key, Save: &m.order, Kill: in.Kill}, nil)
+	o := &checkpointOrder{Key: key, Save: &m.order, Kill: in.Kill, Replaces: in.Replaces}
+	return co.passClient(ctx, call, o, nil)
 }
 
 // RestartJob serves the method api.ProcessRestart. rights is nil for root.

@@ -209,7 +209,8 @@ func (s *saver) save(tree []*image.Child, members []*inject.Process) error {
 	for _, p := range members {
 		snapshot, err := s.take(p, image.Leaving{Set: set, Job: tree})
 		if err == nil {
-			snapshots, err = append(snapshots, snapshot), cmp.Or(image.CheckNoUndo(p), snapshot.PrepareRestart())
+			snapshots = append(snapshots, snapshot)
+			err = cmp.Or(image.CheckNoUndo(p), snapshot.CheckDestination(s.Replaces), snapshot.PrepareRestart())
 		}
 		if err == nil && !s.Save.By.Root() {
 			err = snapshot.CheckAccess() // or the owner could not restart it
