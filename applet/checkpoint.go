@@ -3,6 +3,7 @@ package applet
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,11 +125,15 @@ func restart(ctx context.Context, env *Env, path string) (wait func() error, err
 	file := bufio.NewReader(f)
 	var st unix.Stat_t
 	req := api.RestartJob{Trusted: unix.Fstat(fd, &st) == nil && st.Uid == 0 && st.Mode&0o022 == 0}
-	switch {
+	switch single, err := image.IsStream(file); {
+	case err != nil:
+		return nil, cmp.Or(errors.Unwrap(err), err) // without the path
 	case checkpoint.IsSealed(file):
 		return restartJob(ctx, env, req, file)
+	case !single:
+		return nil, errors.New("it is not a checkpoint image")
 	case os.Geteuid() != 0:
-		return nil, errors.New("it is not the image of a job; only root may restart that of a single process")
+		return nil, errors.New("it is the image of a single process, which only root may restart")
 	case !req.Trusted:
 		return nil, errors.New("users other than root can write to the file, which would let them run code as root")
 	}

@@ -141,7 +141,7 @@ ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; as
 	c.Expect(nil, harness.DialogPrelude+"run "+watcher+"$D; ask; ssi checkpoint -k $P watcher; wait 2>/dev/null; run ssi restart watcher; ask; end", "^2 new\n2 new\nstatus 0\n$")
 	for damage, why := range map[string]string{
 		"head -c -9 img >bad":          "unexpected end of data",
-		"echo text >bad":               "not a process image",
+		"echo text >bad":               "not a checkpoint image",
 		"cp img bad; chown nobody bad": "users other than root can write",
 		"cp img bad; printf damage | dd of=bad bs=1 seek=300000 conv=notrunc status=none": "damaged",
 		"cp locker bad; rm locked": "/tmp/locked: no such file",
