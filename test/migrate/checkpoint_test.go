@@ -199,3 +199,13 @@ func restartOnTerminal(c *harness.Cluster) {
 	s.Expect(`READY> $`)
 	c.ExpectEqual("the status after ^C", s.Command("echo $?"), "130\n")
 }
+
+// TestRestartOfStoppedJob: the command says why it waits, and how to continue the job.
+func TestRestartOfStoppedJob(t *testing.T) {
+	t.Parallel()
+	harness.Start(t, 1).Expect(nil, harness.DialogPrelude+`cd $(mktemp -d); run cat; pid=$P; ask a
+kill -STOP $pid; until grep -q '^State:.T' /proc/$pid/status; do sleep 0.01; done
+ssi checkpoint -jk $pid img; wait $pid 2>/dev/null
+run sh -c 'exec ssi restart img 2>&1'; timeout 20 head -n 1 <&4 | sed "s/$pid/PID/"; kill -CONT $pid; ask b; end`,
+		"^a\nrestart: warning: .* stopped .*`kill -CONT PID`.*\nb\nstatus 0\n$")
+}

@@ -10,6 +10,8 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -47,6 +49,7 @@ type restarter struct {
 	running checkpoint.Running
 
 	warnings []string
+	stopped  []string // the PIDs of the members that were saved while stopped
 
 	ended        <-chan *unix.WaitStatus // see Host.WatchExit
 	stopWatching func()
@@ -62,6 +65,10 @@ func (eng *Engine) restartJob(o *checkpointOrder, client net.Conn, ask func([]id
 	defer func() { r.stopWatching() }()
 	if err := r.restart(); err != nil {
 		return err
+	}
+	if len(r.stopped) > 0 {
+		r.warnings = append(r.warnings, fmt.Sprintf("processes that were saved while stopped are stopped again; "+
+			"run `kill -CONT %s` to continue them", strings.Join(r.stopped, " ")))
 	}
 	conn := protocol.TimeoutConn{Conn: client}
 	for _, text := range r.warnings {
@@ -264,7 +271,9 @@ func (r *restarter) restore(cmd Incoming, p *inject.Process, in *image.Reader) e
 	if err := restorer.Restore(p); err != nil {
 		return err
 	}
-	stopAgain(in.Process)
+	if stopAgain(in.Process); in.Process.Stopped {
+		r.stopped = append(r.stopped, strconv.Itoa(p.PID))
+	}
 	return nil
 }
 
