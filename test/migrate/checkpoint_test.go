@@ -209,3 +209,26 @@ ssi checkpoint -jk $pid img; wait $pid 2>/dev/null
 run sh -c 'exec ssi restart img 2>&1'; timeout 20 head -n 1 <&4 | sed "s/$pid/PID/"; kill -CONT $pid; ask b; end`,
 		"^a\nrestart: warning: .* stopped .*`kill -CONT PID`.*\nb\nstatus 0\n$")
 }
+
+// TestSimultaneousRestarts: exactly one succeeds, whether or not the job's home node is among them.
+func TestSimultaneousRestarts(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.WaitOutput(3, "findmnt -no FSTYPE /", api.KindCFS)
+	// The commands get the image through pipes, so that they all begin at once.
+	c.Expect(nil, harness.DialogPrelude+`cd /srv; run /usr/bin/python3 -Suc 'import os, time
+print(input())
+while not os.path.exists("go"): time.sleep(0.01)'; ask a; ssi checkpoint -jk $P img; wait $P 2>/dev/null
+for nodes in "2 3" "1 2" "1 3" "1 2 3"; do
+	: >log; all=; pipes=; mkfifo $D/1 $D/2 $D/3
+	for n in $nodes; do
+		onnode $n sh -c 'echo ready; ssi restart /dev/fd/5 5<&0 </dev/null; echo status $?' <$D/$n >>log 2>&1 &
+		all="$all $!"; pipes="$pipes $D/$n"
+	done
+	count=$(echo $nodes | wc -w); await() { until [ $(grep -c $1 log) -ge $2 ]; do sleep 0.01; done; }
+	{ await ready $count; cat img; } | tee -p $pipes >/dev/null
+	await status $((count - 1)); : >go; wait $all
+	echo $(grep -c 'is in use' log) $(grep -c 'status 0' log); rm go $D/[123]
+done`, "^a\n1 1\n1 1\n1 1\n2 1\n$")
+}

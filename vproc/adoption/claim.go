@@ -1,6 +1,7 @@
 package adoption
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -18,31 +19,35 @@ const ClaimPatience = 2 * time.Second
 type ClaimResult struct {
 	Checked bool   // false if rexecd is of an earlier release
 	InUse   id.PID // one of the IDs, or 0
+	Rival   bool   `json:",omitempty"` // the node is itself restarting a job with that ID
 }
 
 // Claim fails if another member uses one of the IDs of a job that is to be restarted here. Their home nodes reserve
 // them.
 //
 // This node's Report must already list them, and its rexecd must refuse other claims for them. Of two nodes that claim
-// an ID at the same time, at most one then succeeds.
+// an ID at the same time, at most one then succeeds. The one with the higher number gives up at once, so that the
+// other need not.
 func (s *Service) Claim(ctx context.Context, ids []id.PID) (err error) {
 	patience, cancel := context.WithTimeout(ctx, ClaimPatience)
 	defer cancel()
 	err = context.DeadlineExceeded
 	for range retry.Until(patience, 10*time.Millisecond, 200*time.Millisecond) {
-		if err = s.claimOnce(ctx, ids); !errno.Is(err, errno.Exists) {
+		var yields bool
+		if yields, err = s.claimOnce(ctx, ids); yields || !errno.Is(err, errno.Exists) {
 			break
 		}
 	}
 	return err
 }
 
-func (s *Service) claimOnce(ctx context.Context, ids []id.PID) error {
+// claimOnce asks all members, because any of them may be a rival to which this node yields.
+func (s *Service) claimOnce(ctx context.Context, ids []id.PID) (yields bool, inUse error) {
 	c := s.c.Cluster
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := c.Barrier(ctx); err != nil { // the view could lack members
-		return err
+		return false, err
 	}
 	for _, n := range c.Members().Load().Nodes {
 		if n.Node == c.Self() || !n.State.Alive() || n.Info.Witness {
@@ -51,14 +56,17 @@ func (s *Service) claimOnce(ctx context.Context, ids []id.PID) error {
 		r, err := ics.CallJSON[ClaimResult](ctx, c.Transport(), n.Node, methodClaim, ids)
 		switch {
 		case err != nil && !errno.Is(err, errno.NotFound):
-			return errno.New(errno.Unavailable, "", n.Node, "cannot check that the job's PIDs are free: %w", err)
+			return false, cmp.Or[error](inUse,
+				errno.New(errno.Unavailable, "", n.Node, "cannot check that the job's PIDs are free: %w", err))
+		case r.Rival && n.Node < c.Self():
+			return true, InUse(n.Node, r.InUse)
 		case r.InUse != 0:
-			return InUse(n.Node, r.InUse)
+			inUse = cmp.Or(inUse, InUse(n.Node, r.InUse))
 		case !r.Checked && hasHome(ids, n.Node): // other nodes of that release use an ID only while its home does
-			return errno.New(errno.Unavailable, "", n.Node, "it cannot reserve the job's PIDs; upgrade it")
+			return false, errno.New(errno.Unavailable, "", n.Node, "it cannot reserve the job's PIDs; upgrade it")
 		}
 	}
-	return nil
+	return false, inUse
 }
 
 // InUse returns the error for an ID that a node uses.

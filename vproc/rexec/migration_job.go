@@ -111,7 +111,7 @@ func (d *Daemon) serveAdoption(conn net.Conn) {
 	switch {
 	case d.c.Places == nil:
 	case r.Claim != nil:
-		reply = adoption.ClaimResult{Checked: true, InUse: d.runner.claim(r.Claim)}
+		reply = d.runner.claim(r.Claim)
 	case r.Holds != nil:
 		reply = d.runner.holders.update(r.Holds)
 	default:

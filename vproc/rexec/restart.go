@@ -93,14 +93,14 @@ func (at *adoptedTable) expectedIDs(home id.Node) []id.PID {
 	})
 }
 
-// claim serves adoption.Service.Claim. It returns an ID that is in use, or 0.
-func (r *commandRunner) claim(ids []id.PID) id.PID {
+// claim serves adoption.Service.Claim.
+func (r *commandRunner) claim(ids []id.PID) adoption.ClaimResult {
 	r.adopted.mu.Lock()
 	i := slices.IndexFunc(ids, func(pid id.PID) bool { return r.adopted.expected[pid] })
 	if r.adopted.mu.Unlock(); i >= 0 {
-		return ids[i]
+		return adoption.ClaimResult{Checked: true, InUse: ids[i], Rival: true}
 	}
-	return r.holders.claim(ids, true)
+	return adoption.ClaimResult{Checked: true, InUse: r.holders.claim(ids, true)}
 }
 
 // claim returns one of the IDs that is in use here, or 0. With reserve, it reserves those that belong to this node.
