@@ -52,6 +52,7 @@ type Inode struct {
 	Handle        []byte                 `protobuf:"bytes,71,opt,name=handle,proto3" json:"handle,omitempty"`                            // a path of a CFS file that has lost its name: see unlinked.go
 	Shared        bool                   `protobuf:"varint,72,opt,name=shared,proto3" json:"shared,omitempty"`                           // from version 5 on: other processes have that file too, so a copy will not do
 	ShmLabel      []byte                 `protobuf:"bytes,73,opt,name=shm_label,json=shmLabel,proto3" json:"shm_label,omitempty"`        // from version 5 on: it is copied as if unlinked, but keeps its name; see shmfiles.go
+	Tag           []byte                 `protobuf:"bytes,200,opt,name=tag,proto3" json:"tag,omitempty"`                                 // identifies a saved file of /dev/shm on any home node; see savedshm.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -257,6 +258,13 @@ func (x *Inode) GetShared() bool {
 func (x *Inode) GetShmLabel() []byte {
 	if x != nil {
 		return x.ShmLabel
+	}
+	return nil
+}
+
+func (x *Inode) GetTag() []byte {
+	if x != nil {
+		return x.Tag
 	}
 	return nil
 }
@@ -790,7 +798,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf2\x04\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\x85\x05\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -818,7 +826,8 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\aremoved\x18F \x03(\fR\aremoved\x12\x16\n" +
 	"\x06handle\x18G \x01(\fR\x06handle\x12\x16\n" +
 	"\x06shared\x18H \x01(\bR\x06shared\x12\x1b\n" +
-	"\tshm_label\x18I \x01(\fR\bshmLabel\"\xca\x05\n" +
+	"\tshm_label\x18I \x01(\fR\bshmLabel\x12\x11\n" +
+	"\x03tag\x18\xc8\x01 \x01(\fR\x03tag\"\xca\x05\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
