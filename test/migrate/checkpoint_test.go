@@ -37,6 +37,9 @@ os.close(w); os.kill(stopped, signal.SIGCONT)
 print([os.waitpid(pid, 0)[1] >> 8 for pid in (worker, zombie, stopped)], open("log").read()); sys.exit(42)
 `
 
+// stoppedChild matches the warnings of restarts of savedTree.
+const stoppedChild = `^(restart: warning: .* stopped .*kill -CONT \d+. to .*\n)+$`
+
 // checkpointPrelude starts savedTree in a new shared directory. $U runs a command as the job's owner.
 const checkpointPrelude = harness.DialogPrelude + `cd $(mktemp -dp /srv); chmod 777 .
 U="setpriv --reuid=65534 --regid=65534 --groups=7"
@@ -51,13 +54,14 @@ func TestCheckpointJobs(t *testing.T) {
 	c.Script(1, "cat >/srv/tree.py <<'END'\n"+savedTree+"END")
 	c.WaitOutput(2, "ls /srv", "tree.py")
 	c.WaitOutput(3, "ls /srv", "tree.py")
-	c.Expect(nil, checkpointPrelude+`start; $U ssi checkpoint $pid img; ask
+	c.ExpectStatus(nil, checkpointPrelude+`start; $U ssi checkpoint $pid img; ask
 save $U; run $U ssi restart img; ask; flock -n lock true || echo locked
 save; chown 65534 img; run $U onnode 2 ssi restart img; ask; where_pid $pid; kill -0 $pid
 save $U onnode 2; run onnode 3 ssi restart img; ask; where_pid $pid
 for n in 1 2 3; do onnode $n ssi restart img 2>&1 | grep -c 'PID .* is in use'; done
-save onnode 3; run ssi restart img; ask; end`,
-		`^1 True\n2 True\n3 True\nlocked\n4 True\n2\n5 True\n3\n1\n1\n1\n6 True\n\[7, 7, 7\] (cp){6}c\nstatus 42\n$`)
+save onnode 3; run ssi restart img; ask; end`, 0,
+		`^1 True\n2 True\n3 True\nlocked\n4 True\n2\n5 True\n3\n1\n1\n1\n6 True\n\[7, 7, 7\] (cp){6}c\nstatus 42\n$`,
+		stoppedChild)
 	// The image of a single process, as the last release writes it.
 	c.Expect(nil, checkpointPrelude+`run cat; pid=$P; ask a; save; head -n 1 img
 run onnode 2 ssi restart img; ask b; where_pid $pid; end`, "^a\nssi process image\nb\n2\nstatus 0\n$")
@@ -156,7 +160,8 @@ try() { "$@" 2>&1 </dev/null; echo $?; }
 	} {
 		script, want = script+refusal[0]+"\n", want+"restart: .*"+refusal[1]+".*\n126\n"
 	}
-	c.Expect(nil, script+"run $U ssi restart img; ask; end", want+`2 True\n\[7, 7, 7\] cpcpc\nstatus 42\n$`)
+	c.ExpectStatus(nil, script+"run $U ssi restart img; ask; end", 0, want+`2 True\n\[7, 7, 7\] cpcpc\nstatus 42\n$`,
+		stoppedChild)
 }
 
 // refusedCheckpoints: a job that cannot be saved continues, and no file is written.
