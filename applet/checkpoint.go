@@ -32,7 +32,8 @@ func newCheckpoint(env *Env) *cobra.Command {
 		Long: `checkpoint saves a running process and its descendants to a file, from which "ssi
 restart" can resume them. They are frozen while they are saved. The file contains
 all of their memory, but not the contents of their open files. A job that cannot
-be saved, such as one with network sockets, is refused with the reason.
+be saved, such as one with network sockets, is refused with the reason. FILE must
+not be a file that the job has open or mapped.
 
 Run it as the job's owner or as root, on the node where the job runs. The file is
 encrypted, and can be restarted only in this cluster.
@@ -89,7 +90,8 @@ func newRestart(env *Env) *cobra.Command {
 process to exit. The processes keep their PIDs, which must be free on all nodes,
 and their open files, which must still be at the same paths. Standard streams that
 were a terminal or shared with other processes are replaced by those of this
-command. Of their clocks, only the time of day has advanced.
+command. Of their clocks, only the time of day has advanced. Processes that
+were stopped stay stopped until they get SIGCONT.
 
 Run it as the job's owner or as root. The owner must still have the job's groups,
 limits and priority, and access to its files. A file that is not encrypted must
