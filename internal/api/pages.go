@@ -45,6 +45,15 @@ const (
 	// MethodShmAlias tells a path by which root of any node opens a file of /dev/shm, while that is open here: its
 	// Device and Inode → string; "" if other nodes do not see it.
 	MethodShmAlias = "ssi.ipc.ShmAlias"
+	// MethodShareShm prepares such a file for MethodHoldMemory: its Device and Inode → HeldMemory, of Home and Name;
+	// without a Name if this node stores it and other nodes cannot map it.
+	MethodShareShm = "ssi.ipc.ShareShm"
+)
+
+// The name of the object for a file of /dev/shm, and its alias in that directory, are one of these and the same ID.
+const (
+	ShmPrefix      = "shm/"
+	ShmAliasPrefix = ".ssi-moved."
 )
 
 // MemoryOfOthers begins the name of the file that a node has for the object of another one: proc_pid_maps(5).

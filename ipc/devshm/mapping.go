@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
 	"ssi/internal/gate"
@@ -21,7 +22,7 @@ import (
 
 const (
 	// keyPrefix begins the names of the objects of package dsm. The ID that other nodes have for the file follows.
-	keyPrefix = "shm/"
+	keyPrefix = api.ShmPrefix
 	// opShare is the Request to make one. FUSE has no operation of that number.
 	opShare fuse.Op = 1 << 16
 	// sweepTime is how often it is looked whether one is still needed, and at least how long it stays.

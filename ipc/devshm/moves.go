@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/fuse"
 	"ssi/internal/sys"
 	"ssi/ipc/dsm"
@@ -16,7 +18,7 @@ import (
 
 // A process that moves keeps the files that all nodes see, also those that have no name any more: root finds each
 // under its alias, which is aliasPrefix and the ID that other nodes have for it.
-const aliasPrefix = ".ssi-moved."
+const aliasPrefix = api.ShmAliasPrefix
 
 // marked reports whether all nodes see a file.
 func marked(fd int) bool {
@@ -26,28 +28,60 @@ func marked(fd int) bool {
 
 // alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
 func (s *Server) alias(ctx context.Context, file sys.FileID) (string, error) {
+	node, err := s.sharedNode(ctx, file)
+	if node == 0 {
+		return "", err
+	}
+	return Dir + "/" + aliasPrefix + strconv.FormatUint(s.global(node), 16), nil
+}
+
+// serveShare serves api.MethodShareShm, with the same precondition.
+func (s *Server) serveShare(ctx context.Context, file sys.FileID) (held api.HeldMemory, _ error) {
+	node, err := s.sharedNode(ctx, file)
+	if node == 0 {
+		return held, err
+	}
+	key := s.keyOf(node)
+	held = api.HeldMemory{Home: key.Home, Name: key.Name}
+	if key.Home != s.host.Self {
+		_, err = s.ask(ctx, key.Home, &Request{Op: uint32(opShare), Node: node})
+		return held, err
+	}
+	done, err := s.departures.admit(ctx, func() {}, subject{node: node})
+	if err != nil {
+		return held, err
+	}
+	defer done()
+	if err = s.share(node); errors.Is(err, unix.EPERM) || errors.Is(err, unix.EBUSY) { // see shareFile
+		return api.HeldMemory{}, nil
+	}
+	return held, err
+}
+
+// sharedNode returns the ID of a regular file that all nodes see, or 0.
+func (s *Server) sharedNode(ctx context.Context, file sys.FileID) (uint64, error) {
 	if s.absent() || file.Device != s.device {
-		return "", nil // a file that this server does not serve has no alias
+		return 0, nil
 	}
 	s.mu.Lock()
 	node, seen := s.nodes[file.Inode]
 	s.mu.Unlock()
 	if !seen {
-		return "", fmt.Errorf("inode %d of %s: %w", file.Inode, Dir, unix.ESTALE)
+		return 0, fmt.Errorf("inode %d of %s: %w", file.Inode, Dir, unix.ESTALE)
 	}
 	// A directory is found by its path, because a lookup under another name would move it there.
 	reply, err := s.do(ctx, homeOf(node), &Request{Op: uint32(fuse.Getattr), Node: node}, func() {})
 	if !reply.GetAttr().regular() {
-		return "", err
+		return 0, err
 	}
 	if homeOf(node) == 0 {
 		err := s.tmpfs.with(node, func(fd int) error { seen = marked(fd); return nil })
-		node, seen = foreign(s.host.Self, node), seen && err == nil
+		seen = seen && err == nil
 	}
 	if !seen {
-		return "", nil
+		return 0, nil
 	}
-	return Dir + "/" + aliasPrefix + strconv.FormatUint(node, 16), nil
+	return node, nil
 }
 
 // aliased is the file of the name that is looked up, or nil if that is no alias.

@@ -127,6 +127,7 @@ func New(h *iod.Host, tables *names.Service, pages *dsm.Service,
 	s.adoptShared()
 	pages.Recognize(s.recognize)
 	h.API.Handle(api.MethodShmAlias, api.Limited(true, api.Answers(s.alias)))
+	h.API.Handle(api.MethodShareShm, api.Limited(true, api.Answers(s.serveShare)))
 	h.API.Handle(api.MethodReserveShm, api.Limited(true, api.With(s.serveReserve)))
 	h.API.Handle(api.MethodSealShm, api.Limited(true, api.Answers(s.serveSeal)))
 	h.API.Handle(api.MethodEndShm, api.Limited(true, api.With(s.serveEnd)))
