@@ -18,6 +18,8 @@
 //	postcopy.go     memory that may arrive after the process continues
 //	set.go          resources shared by several processes
 //	savedjob.go     checkpoints of several processes
+//	names.go        the paths under which a restart finds files
+//	savedshm.go     named files of /dev/shm in checkpoints
 //	owner.go        the rights that a user needs to restart those; also access.go
 //	template.go     pages that several processes share since fork(2); sharing.go finds them
 //	template_*.go   those of them that are in file mappings

@@ -252,9 +252,13 @@ func (r *Restorer) find(in *Inode) (int, error) {
 		return -1, err
 	}
 	sameBoot := r.host.machine.Boot == r.Machine.Boot
-	sameNode := r.move == nil && (r.job == nil || !r.job.Elsewhere)
 	same := here.Number == in.Number &&
-		(sameNode || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
+		(r.sameNode() || here.Networked || in.Networked || sameBoot && here.Device == in.Device)
+	if len(in.Tag) > 0 {
+		same = bytes.Equal(tagOf(fd), in.Tag)
+	} else if r.move == nil && in.isShmDir() { // it has the same entries on all nodes
+		same = true
+	}
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
 	case !here.sameAccess(in), !same && (in.Written || in.Watched || !equal):
@@ -264,6 +268,9 @@ func (r *Restorer) find(in *Inode) (int, error) {
 	}
 	return fd, err
 }
+
+// sameNode reports whether the process is restarted on the node where it was saved.
+func (r *Restorer) sameNode() bool { return r.move == nil && (r.job == nil || !r.job.Elsewhere) }
 
 // room is a file in memory for the content of an inode.
 func (r *Restorer) room(in *Inode) (int, error) {

@@ -79,6 +79,8 @@ func (s *Snapshot) locksOn(a area, kernel func() (string, error)) ([]sys.CFSHeld
 	switch in := s.Inodes[a.Inode-1]; {
 	case in.Object != "" || len(in.ShmLabel) > 0 || in.Alias != "" && !s.cfs[in.Device]: // shared by iod
 		return nil, nil
+	case s.onShm(in.Device) && a.inode() != in.Number: // iod has made the mapping, from an open file of its own
+		return nil, nil
 	case !s.cfs[in.Device] && a.unlocked:
 		return nil, nil
 	case !s.cfs[in.Device] && s.keeper != nil && a.has("sh") && !in.Unlinked: // checkWritten refuses it

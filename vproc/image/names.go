@@ -33,10 +33,13 @@ func (s *Snapshot) PrepareRestart() error {
 	if r.root, err = r.keep(unix.Open(s.path("root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
 		return err
 	}
-	for _, in := range s.Inodes {
+	for i, in := range s.Inodes {
 		if in.Unlinked || len(in.Removed) > 0 {
 			continue
-		} else if err := r.findName(in); err != nil {
+		} else if s.onShm(in.Device) {
+			s.prepareShm(uint32(i + 1))
+		}
+		if err := r.findName(in); err != nil {
 			return fmt.Errorf("a restart would not find %s: %w", in.Path, err)
 		}
 	}

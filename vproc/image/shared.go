@@ -34,6 +34,17 @@ func askIOD(ctx context.Context, method string, params, reply any) error {
 	return api.Repeat(ctx, func() error { return askIODOnce(ctx, method, params, reply) })
 }
 
+// askIODAbout is askIOD for a method that takes the file to which a link of /proc leads.
+func askIODAbout(ctx context.Context, link, method string, reply any) error {
+	return api.Repeat(ctx, func() error {
+		var st unix.Stat_t
+		if err := unix.Stat(link, &st); err != nil { // a new iod learns the inode number from this
+			return fmt.Errorf("stat: %w", err)
+		}
+		return askIODOnce(ctx, method, sys.FileID{Device: st.Dev, Inode: st.Ino}, reply)
+	})
+}
+
 func askIODOnce(ctx context.Context, method string, params, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, sharedTime)
 	defer cancel()
@@ -78,7 +89,9 @@ func SharesMemory(pid int) bool {
 
 // takeShared gives an area its Inode if it is of such an object.
 func (s *Snapshot) takeShared(a area) error {
-	if s.keeper == nil || !a.mayBeShared() || s.copiesShared(s.mappedFile(a), a.name) && !a.has("um") && !a.has("uw") {
+	if s.keeper == nil {
+		return s.takeShmArea(a)
+	} else if !a.mayBeShared() || s.copiesShared(s.mappedFile(a), a.name) && !a.has("um") && !a.has("uw") {
 		return nil
 	} else if carried, err := s.carriesArea(a); carried || err != nil {
 		return err
@@ -99,15 +112,20 @@ func (s *Snapshot) takeShared(a area) error {
 		s.Inodes = append(s.Inodes, &Inode{Path: fmt.Appendf(nil, "shared memory %s of node %d", held.Name, held.Home),
 			Home: uint32(held.Home), Object: held.Name, Mapped: true, Written: true})
 	}
+	a.mapObject(uint32(i + 1))
+	return nil
+}
+
+// mapObject gives an area the Inode of an object.
+func (a *Area) mapObject(n uint32) {
 	// The target's userfaultfd takes no shared mapping that can never be written to; and no page may be waited for
 	// before the process has left.
-	a.Inode, a.Flags = uint32(i+1), slices.DeleteFunc(slices.Clone(a.Flags), func(flag string) bool {
+	a.Inode, a.Flags = n, slices.DeleteFunc(slices.Clone(a.Flags), func(flag string) bool {
 		return flag == "um" || flag == "uw" || flag == "ms" && !a.has("sh")
 	})
 	if a.has("lo") {
 		a.Flags = append(a.Flags, "lf")
 	}
-	return nil
 }
 
 // findShared opens the file that this node has for an object.
@@ -120,6 +138,10 @@ func (r *Restorer) findShared(in *Inode) (int, error) {
 	case r.DryRun || r.Provisional: // to join would stop the processes at its home
 		return -1, askIOD(r.ctx, api.MethodReleaseMemory, api.HeldMemory{}, nil)
 	}
+	return r.holdShared(in)
+}
+
+func (r *Restorer) holdShared(in *Inode) (int, error) {
 	held := api.HeldMemory{Home: id.Node(in.Home), Name: in.Object}
 	if err := askIOD(r.ctx, api.MethodHoldMemory, held, &held); err != nil {
 		return -1, err
@@ -140,13 +162,7 @@ func (s *Snapshot) takeAliased(f *openFile) (bool, error) {
 		return false, err
 	}
 	in := &Inode{Path: []byte(f.link), Mode: f.stat.Mode, Number: f.stat.Ino, Written: true}
-	file := sys.FileID{Device: f.stat.Dev, Inode: f.stat.Ino}
-	err := api.Repeat(context.Background(), func() error {
-		if err := unix.Stat(f.path(), new(unix.Stat_t)); err != nil { // a new iod learns the inode number from this
-			return fmt.Errorf("stat %s: %w", f.link, err)
-		}
-		return askIODOnce(context.Background(), api.MethodShmAlias, file, &in.Alias)
-	})
+	err := askIODAbout(context.Background(), f.path(), api.MethodShmAlias, &in.Alias)
 	if errors.Is(err, errNoRole) || err == nil && in.Alias == "" {
 		return false, nil
 	}
