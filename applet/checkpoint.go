@@ -70,13 +70,13 @@ func save(ctx context.Context, env *Env, pid id.PID, path string, kill, job bool
 	if unix.Lstat(path, &st) == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
-	replaced := sys.FileID{Device: st.Dev, Inode: st.Ino}
 	defer meanwhile(env, "writing "+path)()
 	if job || os.Geteuid() != 0 || len(proc.Children(int32(pid))) > 0 {
-		return saveJob(ctx, env, api.CheckpointJob{PID: pid, Kill: kill, Replaces: replaced}, path)
+		req := api.CheckpointJob{PID: pid, Kill: kill, ReplacedDevice: st.Dev, ReplacedInode: st.Ino}
+		return saveJob(ctx, env, req, path)
 	}
 	return image.Checkpoint(ctx, int(pid), kill, func(s *image.Snapshot) error {
-		if err := s.CheckDestination(replaced); err != nil {
+		if err := s.CheckDestination(sys.FileID{Device: st.Dev, Inode: st.Ino}); err != nil {
 			return err
 		}
 		return whole.Create(path, 0o600, func(f *os.File) error { return s.Save(f) })

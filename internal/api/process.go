@@ -4,7 +4,6 @@ import (
 	"syscall"
 
 	"ssi/internal/id"
-	"ssi/internal/sys"
 )
 
 // Methods of the process space. Everybody may call all of them; what a call may
@@ -27,8 +26,9 @@ const (
 type CheckpointJob struct {
 	PID  id.PID `json:"pid"`
 	Kill bool   `json:"kill,omitempty"` // end them once the caller has stored the image
-	// Replaces is the file that the image will replace, if any. The job must not use it.
-	Replaces sys.FileID `json:"replaces,omitzero"`
+	// These identify the file that the image will replace, if any. The job must not use it.
+	ReplacedDevice uint64 `json:"replaced_device,omitempty"`
+	ReplacedInode  uint64 `json:"replaced_inode,omitempty"`
 }
 
 // RestartJob asks to restart an image on this node.

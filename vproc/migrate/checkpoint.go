@@ -61,7 +61,8 @@ func (co *Coordinator) SaveJob(ctx context.Context, call *api.Call, in api.Check
 		return err
 	}
 	defer co.end(group{m})
-	o := &checkpointOrder{Key: key, Save: &m.order, Kill: in.Kill, Replaces: in.Replaces}
+	o := &checkpointOrder{Key: key, Save: &m.order, Kill: in.Kill,
+		Replaces: sys.FileID{Device: in.ReplacedDevice, Inode: in.ReplacedInode}}
 	return co.passClient(ctx, call, o, nil)
 }
 
