@@ -67,7 +67,8 @@ with multiprocessing.get_context("spawn").Pool(2) as pool:
     for line in sys.stdin: shared[0] -= 1; print(sum(pool.map(abs, list(shared) * 100, 1)))
 shared.shm.unlink()'; pid=$P; count; hop 1 2; hop 2 1; end; ls /dev/shm`, "^300\n400\n500\nstatus 0\n$")
 	// The files get another home node. Then one loses its access rights, and is replaced.
-	c.Expect(nil, prelude+`run $U onnode 2 /usr/bin/python3 /srv/shm.py; pid=$(ask 'os.getpid()'); count; save $U onnode 2
+	c.Expect(nil, prelude+`run $U onnode 2 /usr/bin/python3 /srv/shm.py; pid=$(ask 'os.getpid()')
+count; save $U onnode 2
 before=$(stat -c %i /dev/shm/f); { ssi drain 2 && ssi undrain 2; } >said 2>&1 || cat said
 [ $(stat -c %i /dev/shm/f) != $before ] || echo not moved
 for n in 1 2 3; do echo 'count()' | $U onnode $n ssi restart img; done

@@ -15,8 +15,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// A restart finds files by their paths. The kernel reports the path under which a file was opened, even if only another
-// link is left. For example, sem_open(3) maps a temporary file, links it to the semaphore's name, and unlinks it.
+// A restart finds files by their paths. The kernel reports the path under which a file was opened, even if only
+// another link is left. For example, sem_open(3) maps a temporary file, links it to its final name, and unlinks it.
 
 // These limit the search for another link, during which the process is frozen.
 const (

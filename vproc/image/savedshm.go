@@ -147,7 +147,7 @@ func (r *Restorer) joinShmFiles() error {
 	return nil
 }
 
-// joinShmFile adds the Inode for the object of a file, and returns its number; or 0 if only this node can map the file.
+// joinShmFile adds the Inode for the object of a file, and returns its number; or 0 if no other node can map it.
 func (r *Restorer) joinShmFile(in *Inode, file int) (n uint32, err error) {
 	const tries = 3 // the home node gives up an object that nobody has joined
 	for range tries {
