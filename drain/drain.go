@@ -237,7 +237,7 @@ func (p *pass) checkTempFiles(ctx context.Context, job api.Job, m api.MigrateFro
 			p.obstacles[job.PID] = reasonOf(p.Call(ctx, api.MethodMigrateFrom, m, &api.Migrated{}))
 		}
 		if err := p.obstacles[job.PID]; err != nil {
-			return fmt.Errorf("%v; it may also need the node-local file %q", err, job.TempFile)
+			return fmt.Errorf("%s; it may also need the node-local file %q", err.Error(), job.TempFile)
 		}
 		return fmt.Errorf("it may need the node-local file %q; wait for the job, or remove the file", job.TempFile)
 	} else if !p.sharedTmp[p.node] {
