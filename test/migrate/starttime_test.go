@@ -9,6 +9,7 @@ import (
 // startWatcher has a child, and answers each line with "same" if neither start time has changed. For "hold" it keeps
 // its stat open, and prints whether reading that again shows more CPU time. For "many" it reads it in many threads.
 const startWatcher = `run python3 -uc 'import concurrent.futures, os, subprocess, sys, time
+os.closerange(3, 10) # a checkpoint refuses the shared trace of the shell
 fields = lambda text: text.rsplit(b")", 1)[1].split()
 start = lambda name: fields(open(f"/proc/{name}/stat", "rb").read())[19]
 child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
