@@ -50,9 +50,10 @@ for n in 2 1; do to $n; ask; echo >&5; head -1 <&6; done; exec 5>&-; wait $C; ec
 to 1; ask 0 | about 1950 99999; end`, "ok ok ok status 0"},
 	{"start", startWatcher + `sleep 600; K=$(ask child); to 2; ask; ssi migrate 2 $K >/dev/null; ask; to 1; ask; end`,
 		"same same same status 0"},
-	{"start-restart", startWatcher + `sleep 600; ask; ssi checkpoint --job -k $P /srv/img; wait $P 2>/dev/null
+	{"start-restart", startWatcher + `sleep 600; ask; { ssi checkpoint --job -k $P /srv/img 2>&1; wait $P; } 2>/dev/null
 run ssi onnode 2 ssi restart /srv/img; ask; end`, "same same status 0"},
-	{"start-onnode", startWatcher + `ssi onnode 2 sleep 600; asleep $(ask child); ask; to 2; ask; end`, "same same status 0"},
+	{"start-onnode", startWatcher + `ssi onnode 2 sleep 600; K=$(ask child); asleep $K; ask
+ssi migrate 1 $K >/dev/null; ask; end`, "same same status 0"},
 	{"filters", `run /srv/filtered pause; tour 2 1; end`, "(77 0 77 88 ){3}status 0"},
 	{"signal", `run cat; ask a; for n in 2 1; do /bin/kill -16 -q $n $P; reaches $n; ask $n; done; end`, "a 2 1 status 0"},
 	{"cgroup", `in_cgroups() { ssi onnode $1 nsenter -t 1 -m sh -c "cd /sys/fs/cgroup && $2"; }

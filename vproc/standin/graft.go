@@ -72,7 +72,7 @@ func (m *Maker) graft(s *proc.Spec, terminal *os.File) (*standin, error) {
 	switch {
 	case err != nil:
 	case made != nil && made.parent != max(p.Parent, 1):
-		return nil, unplaceable("PID %d is reserved here with a different parent, group or session: %+v", p.PID, *made)
+		return nil, made.misplaced()
 	case made != nil:
 	case parent != nil:
 		made, err = m.ensure(p.PID, parent, wish{group: parent.group, session: parent.session, parent: parent.pid})

@@ -181,13 +181,18 @@ func (m *Maker) ensureGroup(p proc.Place, leader, parent *standin) error {
 	return err
 }
 
+// misplaced returns the error for a process whose PID this placeholder has, with other relatives.
+func (s *standin) misplaced() error {
+	return unplaceable("PID %d is reserved here with a different parent, group or session (%d, %d, %d)",
+		s.pid, s.parent, s.group, s.session)
+}
+
 // ensure finds the stand-in pid, or has by make it: as its child, or below PID 1,
 // which is the parent of by then.
 func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 	if has := m.living(pid); has != nil {
 		if has.session != w.session || has.parent != max(w.parent, 1) && has.pid != has.session {
-			return nil, unplaceable("PID %d is reserved here with a different parent, group or session: %+v",
-				pid, *has)
+			return nil, has.misplaced()
 		}
 		if has.tty != by.tty && has.session == by.session {
 			return nil, unplaceable("%d does not have the terminal of its session", pid)
