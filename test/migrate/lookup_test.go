@@ -83,7 +83,7 @@ until [ -s $D/pid ]; do sleep 0.01; done; P=$(cat $D/pid); asleep $P
 		run("listing", "1 3 4", `[ $(ls /proc | grep -cx $P) = 1 ]`, option, whileMigrating())
 		for name, probe := range map[string]string{
 			"exists":  `[ -d /proc/$P ]`,
-			"comm":    `read name </proc/$P/comm && [ $name = sleep ]`,
+			"comm":    `read name </proc/$P/comm && [ $name = sleep ] || ! echo "read \"$name\"" >&2`,
 			"environ": `grep -qz ^PATH= /proc/$P/environ`,
 			"pgrep":   `[ "$(pgrep -xf "sleep 60[0]")" = $P ]`,
 			"ps":      `[ "$(ps -o comm= -p $P)" = sleep ]`,

@@ -33,6 +33,7 @@ func (m *Maker) CreateJob(ctx context.Context, members []Member) error {
 	if m.hasSuccessorIn(members) { // the job has just left as a command, and tidy has not run since
 		m.tidyNow()
 	}
+	m.awaitZombies(members)
 	if err = b.start(ctx); err != nil {
 		return err
 	}
@@ -69,6 +70,18 @@ func (m *Maker) hasSuccessorIn(members []Member) bool {
 		}
 	}
 	return false
+}
+
+// awaitZombies waits a little for the zombies that have the members' PIDs, such as their holders. Until it is reaped,
+// each also keeps the IDs of its group and session in use, which are needed before its PID. m.mu must be held.
+func (m *Maker) awaitZombies(members []Member) {
+	now := time.Now()
+	for _, member := range members {
+		if isZombie(member.PID) {
+			m.dying[member.PID] = now
+			m.awaitEnd(member.PID)
+		}
+	}
 }
 
 // EndJob ends the placeholders of a job that have not become processes.
