@@ -12,6 +12,7 @@ import (
 
 	"ssi/cluster/core"
 	"ssi/cluster/raftlog"
+	"ssi/internal/errno"
 )
 
 // fullPause is how often a write to a full disk is tried again.
@@ -106,17 +107,51 @@ func (c *Cluster) compact(job *core.Compact) {
 	disk := c.disk
 	c.compacting.Go(func() {
 		defer func() { <-c.snapshots }()
-		err := disk.TakeSnapshot(job.Index, job.ConfState, job.Data)
-		if err == nil && job.Keep > 1 {
-			err = disk.Compact(job.Keep - 1)
-		}
-		switch {
-		case errors.Is(err, raft.ErrSnapOutOfDate):
-			// The leader's snapshot came first.
-		case err != nil:
+		if err := writeSnapshot(disk, job); err != nil {
 			c.log.Error("compact the cluster's log", "path", c.cfg.Dir, "err", err)
 		}
 	})
+}
+
+// Snapshot stores the applied state, so that the next daemon does not replay the log up to here. It does nothing on a
+// node without a log.
+func (c *Cluster) Snapshot(ctx context.Context) error {
+	select {
+	case c.snapshots <- struct{}{}:
+	case <-ctx.Done():
+		return errno.New(errno.Timeout, "snapshot", c.self, "another is being written: %w", context.Cause(ctx))
+	}
+	done := make(chan error, 1)
+	finish := func(err error) {
+		<-c.snapshots
+		done <- err
+	}
+	if err := c.run(ctx, func() {
+		job, err := c.core.Compaction()
+		if disk := c.disk; job != nil && disk != nil {
+			c.compacting.Go(func() { finish(writeSnapshot(disk, job)) })
+		} else {
+			finish(err)
+		}
+	}); err != nil {
+		finish(err)
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return errno.New(errno.Timeout, "snapshot", c.self, "%w", context.Cause(ctx))
+	}
+}
+
+func writeSnapshot(disk *raftlog.Log, job *core.Compact) error {
+	err := disk.TakeSnapshot(job.Index, job.ConfState, job.Data)
+	if errors.Is(err, raft.ErrSnapOutOfDate) { // the disk already has this state or a later one
+		return nil
+	} else if err == nil && job.Keep > 1 {
+		err = disk.Compact(job.Keep - 1)
+	}
+	return err
 }
 
 // dropDisk removes the log of a node that votes no more.

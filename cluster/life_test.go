@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -105,6 +106,29 @@ func TestSnapshotRestart(t *testing.T) {
 	}
 	if _, err := m.c.Registry().Stale().Get("/a"); err != nil {
 		t.Errorf("after the restart: %v", err)
+	}
+}
+
+// A restarted daemon replays nothing that was applied before Snapshot.
+func TestSnapshotOnRequest(t *testing.T) {
+	t.Parallel()
+	m, _ := found(t, "fast", 0)
+	m.founded()
+	for _, value := range []string{"first", "second"} {
+		_, err := m.c.Registry().Put(m.ctx(), false, "/a", []byte(value), 0)
+		testkit.Must(t, err)
+		testkit.Must(t, errors.Join(m.c.Snapshot(m.ctx()), m.c.Snapshot(m.ctx())))
+		stored, err := m.c.disk.Storage().Snapshot()
+		testkit.Must(t, err)
+		if !bytes.Contains(stored.GetData(), []byte(value)) {
+			t.Errorf("the stored snapshot lacks the value %q", value)
+		}
+	}
+	m.halt()
+	m.start()
+	m.serves()
+	if e, err := m.c.Registry().Stale().Get("/a"); err != nil || string(e.Value) != "second" {
+		t.Errorf("after the restart: %+v, %v", e, err)
 	}
 }
 

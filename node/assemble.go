@@ -38,9 +38,10 @@ import (
 // assembly holds the subsystems of a node.
 type assembly struct {
 	*role
-	cluster *cluster.Cluster
-	parts   []Part
-	rooted  <-chan struct{} // closed when users have their root
+	cluster  *cluster.Cluster
+	parts    []Part
+	upgrades *upgrade.Agent
+	rooted   <-chan struct{} // closed when users have their root
 
 	ready     chan struct{} // closed when the node serves for the first time
 	readyOnce sync.Once
@@ -207,10 +208,10 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 	a.addRollingReboot(local)
-	upgrades := a.addUpgrade(local)
-	view := a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who},
+	a.upgrades = a.addUpgrade(local)
+	view := a.addWeb(monitor.Config{Status: methods.Snapshot, Program: a.upgrades.Status, Director: director.Who},
 		self, local)
-	a.addReload(local, upgrades, view.URL)
+	a.addReload(local, a.upgrades, view.URL)
 	a.add(Part{Name: "daemons", Status: daemonStatus})
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
 	a.add(Part{Name: "devices", Leave: a.flushDevices})

@@ -106,6 +106,7 @@ func (a *assembly) tellReady(ctx context.Context) {
 		case <-a.rooted:
 		}
 	}
+	a.upgrades.BeforeReady(ctx)
 	a.letIn()
 	select {
 	case <-ctx.Done():

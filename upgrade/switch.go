@@ -151,6 +151,14 @@ func (a *Agent) resume(ctx context.Context, r record) record {
 	return r
 }
 
+// BeforeReady must be called before the node daemon reports readiness. PID 1 then tries the other daemons, and returns
+// to the previous release if one of them fails.
+func (a *Agent) BeforeReady(ctx context.Context) {
+	if a.left.Step == stepForth {
+		a.preventReplay(ctx)
+	}
+}
+
 // confirm ends a trial if the roles work. Else it waits for PID 1 to go back.
 func (a *Agent) confirm(ctx context.Context) error {
 	err := errors.New("the daemons have not started")

@@ -58,7 +58,20 @@ func (a *Agent) takeTurn(ctx context.Context, drain bool) error {
 	if err != nil {
 		return err
 	}
+	a.preventReplay(ctx)
 	return a.lendInit(ctx)
+}
+
+// preventReplay prepares for a daemon of release e6d5524d, which acts on every node death that it replays from the log.
+// It would kill the commands of nodes that have long rejoined. Other releases need no snapshot, so a failure must not
+// stop the upgrade.
+func (a *Agent) preventReplay(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, a.Cluster.NodeLease()/8) // a trial lasts half a lease
+	defer cancel()
+	if err := a.Cluster.Snapshot(ctx); err != nil {
+		a.Log.Warn("cannot store a snapshot; a return to e6d5524d may kill remote commands", "op", "upgrade",
+			"err", err)
+	}
 }
 
 // endTurn undoes that.

@@ -110,25 +110,30 @@ func (c *Core) takeReady(out *Output) {
 		}
 	}
 	if c.fatal == nil && (c.rep.index-c.snapIndex >= c.cfg.SnapshotEntries || c.grown >= c.cfg.SnapshotBytes) {
-		c.takeCompact()
+		var err error
+		if c.compact, err = c.Compaction(); err != nil {
+			c.notice("the log cannot be compacted: %v", err)
+		}
 	}
 }
 
-// takeCompact asks the caller to keep the present state as snapshot.
-func (c *Core) takeCompact() {
+// Compaction returns a request to store the applied state as a snapshot, or nil if this node has no log.
+func (c *Core) Compaction() (*Compact, error) {
+	if c.rn == nil || c.forced != nil {
+		return nil, nil
+	}
+	c.grown = 0
 	data, err := c.rep.snapshot()
 	if err != nil {
-		c.notice("the log cannot be compacted: %v", err)
-		c.grown = 0
-		return
+		return nil, err
 	}
 	keep := uint64(1)
 	if k := min(uint64(keepEntries), c.cfg.SnapshotEntries); c.rep.index > k {
 		keep = c.rep.index - k + 1
 	}
-	c.compact = &Compact{Index: c.rep.index, ConfState: proto.Clone(c.rep.conf).(*raftpb.ConfState),
-		Data: data, Keep: keep}
-	c.snapIndex, c.grown = c.rep.index, 0
+	c.snapIndex = c.rep.index
+	return &Compact{Index: c.rep.index, ConfState: proto.Clone(c.rep.conf).(*raftpb.ConfState),
+		Data: data, Keep: keep}, nil
 }
 
 // restore replaces the state by a snapshot's.

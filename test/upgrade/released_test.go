@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -224,9 +225,11 @@ func TestUpgradeInPlace(t *testing.T) {
 	t.Parallel()
 	old := releasedBinary(t, previous)
 	c := harness.StartCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	c.Reboot(1) // the last release must not act on this departure when it returns
 	shareDevShm(c, 1, 2, 3)
 	dir := releases(c, "rm B; cp "+old+" old; sha256sum old >>SHA256SUMS", 1)
 	c.Script(2, "echo kept >/dev/shm/kept")
+	expectUnchanged := watchMembership(c)
 	switchTo := func(program, reports string) {
 		c.Script(1, "rm -rf /srv/d; mkdir /srv/d")
 		loaded(c, "0.3", func() {
@@ -247,7 +250,36 @@ for n in 1 2 3; do onnode $n cat by1 by2 by3; done; rm by1 by2 by3`, "^(1\n2\n3\
 	c.Expect(nil, `cd /dev/shm; ssi ipc shm; for n in 1 2; do onnode $n mkdir own; done
 ssi ipc shm all; onnode 2 mkdir app; echo shared >app/file; onnode 3 cat app/file`, "^regular\nshared\n$")
 	switchTo("old", previous)
-	expectStableMembership(c)
+	expectUnchanged()
+}
+
+// TestRollbackToRelease: commands survive a failed upgrade of the last release, in a cluster whose log has departures.
+func TestRollbackToRelease(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	old := releasedBinary(t, previous)
+	c := harness.StartCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	c.Reboot(1)
+	dir := releases(c, badRelease(t)+`bad nomount mount 'exit(3)'`, 1, 2)
+	expectUnchanged := watchMembership(c)
+	loaded(c, "0.3", func() {
+		c.ExpectStatus(nil, "ssi upgrade --node 2 "+dir+"/nomount", 1, "", "mount")
+	})
+	expectUnchanged()
+}
+
+// watchMembership returns a function that fails the test if a node has left since, or another one is the leader.
+func watchMembership(c *harness.Cluster) (expectUnchanged func()) {
+	seen := len(c.History(1))
+	leader := c.WaitStatus(2, "a leader", func(s *api.ClusterStatus) bool { return s.InitNode != 0 }).InitNode
+	return func() {
+		c.T.Helper()
+		since := c.History(1)[seen:]
+		if slices.ContainsFunc(since, func(tr api.Transition) bool { return tr.To == api.KCleanup }) {
+			c.T.Errorf("nodes have left: %+v", since)
+		}
+		c.WaitStatus(2, "the same leader", func(s *api.ClusterStatus) bool { return s.InitNode == leader })
+	}
 }
 
 // TestUpgradeSync checks that sync and syncfs store the mapped pages of a node that runs the last release, first with
