@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -66,7 +65,7 @@ type Publisher struct {
 	buf   []byte
 	more  map[int]usage.Account // what the kernel has not counted, at this scan
 
-	moving map[id.PID]*Transit // at the beginning or the end of the last scan
+	moving map[id.PID]*Transit // at any time during the last scan
 }
 
 // pace is when a scan began and how long it took.
@@ -211,8 +210,11 @@ func (p *Publisher) scan(quick bool) error {
 	if !quick {
 		p.round++
 	}
-	p.more, p.moving = usage.AllUncounted(), p.Transits.list()
-	err := sys.As(sys.Credentials{UID: stranger, GID: stranger}, p.scanAs)
+	var err error
+	p.moving = p.Transits.during(func() {
+		p.more = usage.AllUncounted()
+		err = sys.As(sys.Credentials{UID: stranger, GID: stranger}, p.scanAs)
+	})
 	p.overrule()
 	p.any.took = time.Since(p.any.began)
 	if !quick {
@@ -242,7 +244,7 @@ func (p *Publisher) scanAs() error {
 		return err
 	}
 	for _, name := range list {
-		if pid, ok := pidOf(name); ok && p.shown(pid) && p.moving[pid].GetState() != Transit_FROZEN {
+		if pid, ok := pidOf(name); ok && p.shown(pid) && p.Transits.get(pid).GetState() != Transit_FROZEN {
 			p.look(pid)
 		}
 	}
@@ -251,7 +253,6 @@ func (p *Publisher) scanAs() error {
 
 // overrule replaces what the scan has found of migrating processes.
 func (p *Publisher) overrule() {
-	maps.Copy(p.moving, p.Transits.list())
 	for pid, tr := range p.moving {
 		switch q := p.procs[pid]; {
 		case tr.GetState() == Transit_FROZEN:

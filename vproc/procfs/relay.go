@@ -73,15 +73,14 @@ func NewNode(root string, self id.Node, placed, hidden func(id.PID) bool) (*Node
 }
 
 // Fetch implements the service.
-func (n *Node) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, error) {
+func (n *Node) Fetch(ctx context.Context, req *FetchRequest) (rep *FetchReply, err error) {
 	pid := id.PID(req.GetPid())
 	migrated := pid.Home() == n.Publisher.self && !n.shown(pid) // first, because the process may return meanwhile
 	before := n.Transits.get(pid)
-	rep, err := n.Fetcher.Fetch(ctx, req)
+	after := n.Transits.during(func() { rep, err = n.Fetcher.Fetch(ctx, req) })[pid]
 	if err != nil {
 		return nil, err
 	}
-	after := n.Transits.get(pid)
 	returning := before.GetState() == Transit_ARRIVING || after.GetState() == Transit_ARRIVING
 	if req.GetFollow() && (returning || hasDeparted(n.Publisher.dir, after)) {
 		return &FetchReply{Departed: true}, nil

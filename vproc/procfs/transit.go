@@ -37,10 +37,14 @@ type Transits struct {
 	proc  *os.File // the plain proc(5)
 	notes transitNotes
 
-	mu     sync.Mutex
-	all    map[id.PID]*Transit // the values never change
-	expiry *time.Timer         // set while a departure is recorded
+	mu        sync.Mutex
+	all       map[id.PID]*Transit // the values never change
+	expiry    *time.Timer         // set while a departure is recorded
+	observers map[*observer]bool
 }
+
+// observer collects the last record of each process that has one at any time during a read of /proc.
+type observer struct{ last map[id.PID]*Transit }
 
 // OpenTransits discards the records of the previous node daemon. root is the plain proc(5).
 func OpenTransits(root string) (*Transits, error) { return openTransits(root, transitDir) }
@@ -53,7 +57,8 @@ func openTransits(root, dir string) (*Transits, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Transits{proc: f, notes: transitNotes(dir), all: map[id.PID]*Transit{}}, nil
+	return &Transits{proc: f, notes: transitNotes(dir), all: map[id.PID]*Transit{},
+		observers: map[*observer]bool{}}, nil
 }
 
 // Close discards the records.
@@ -97,6 +102,9 @@ func (ts *Transits) Advance(stage place.Stage, pids ...id.PID) {
 // set and drop change a record. The caller holds mu.
 func (ts *Transits) set(pid id.PID, state Transit_State, p *Process) {
 	ts.all[pid] = &Transit{Pid: int32(pid), State: state, Time: int64(sys.Boottime()), Process: p}
+	for o := range ts.observers {
+		o.last[pid] = ts.all[pid]
+	}
 	if ts.notes.put(ts.all[pid]) != nil { // /run is full: the kernel's view is better than an outdated record
 		ts.notes.drop(pid)
 	}
@@ -131,15 +139,22 @@ func (ts *Transits) get(pid id.PID) *Transit {
 	return ts.all[pid]
 }
 
-// list returns a copy of the records.
-func (ts *Transits) list() map[id.PID]*Transit {
-	all := map[id.PID]*Transit{}
-	if ts != nil {
-		ts.mu.Lock()
-		defer ts.mu.Unlock()
-		maps.Copy(all, ts.all)
+// during calls read, and returns the last record of each process that had one meanwhile. A whole migration can begin
+// and end during a slow read.
+func (ts *Transits) during(read func()) map[id.PID]*Transit {
+	if ts == nil {
+		read()
+		return nil
 	}
-	return all
+	ts.mu.Lock()
+	o := &observer{maps.Clone(ts.all)}
+	ts.observers[o] = true
+	ts.mu.Unlock()
+	read()
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	delete(ts.observers, o)
+	return o.last
 }
 
 // age is the time since a record of this node was made.

@@ -3,6 +3,8 @@ package procfs
 import (
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,6 +43,35 @@ func TestTransitStages(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A scan that is slower than a whole arrival must not publish the incomplete copy that it has read.
+func TestArrivalWithinScan(t *testing.T) {
+	f := newFakeProc(t)
+	ts, err := openTransits(f.dir, filepath.Join(t.TempDir(), "transits"))
+	testkit.Must(t, err)
+	defer func() { testkit.Must(t, ts.Close()) }()
+	const guest, other = two, two + 1
+	f.process(guest, "incomplete", "")
+	f.process(other, "other", "")
+	arrive := sync.OnceFunc(func() {
+		ts.Advance(place.Arriving, guest)
+		ts.Advance(place.Arrived, guest)
+	})
+	p, err := NewPublisher(f.dir, 1, func(id.PID) bool { arrive(); return true }, nil)
+	testkit.Must(t, err)
+	defer func() { testkit.Must(t, p.Close()) }()
+	p.Transits = ts
+	rep, err := p.Poll(t.Context(), &PollRequest{})
+	testkit.Must(t, err)
+	if !slices.Equal(toldPIDs(rep), []int32{other}) || len(rep.GetTransits()) != 1 ||
+		rep.GetTransits()[0].GetState() != Transit_ARRIVING {
+		t.Errorf("the reply has the processes %v and the transits %v", toldPIDs(rep), rep.GetTransits())
+	}
+	f.process(guest, "complete", "")
+	if rep, err = p.Poll(t.Context(), &PollRequest{}); err != nil || len(toldPIDs(rep)) != 2 {
+		t.Errorf("the next reply has the processes %v: %v", toldPIDs(rep), err)
 	}
 }
 
