@@ -23,13 +23,15 @@ print(os.getpid()); signal.pause()' </dev/null >`+job[0]+" 2>&1")
 	// It sends two signals, like timeout(1), and closes the output, like the Ctrl-C of a pipeline.
 	const interrupt = `cd /srv; /usr/bin/python3 -c 'import signal, subprocess as sp, sys
 p = sp.Popen(["ssi", sys.argv[1], "2"], stdout=sp.PIPE, stderr=sp.PIPE, text=True)
-p.stdout.readline(); p.stdout.close(); p.send_signal(signal.SIGINT)
-print(p.stderr.readline(), end=""); p.send_signal(signal.SIGINT)
+p.stdout.readline(); p.stdout.close(); p.send_signal(signal.Signals[sys.argv[2]])
+print(p.stderr.readline(), end=""); p.send_signal(signal.Signals[sys.argv[2]])
 print(p.stderr.read(), p.wait(), sep="")' `
 	const where = "; where_pid $(cat server); where_pid $(cat client)"
 	const said = "^Stopping.*\n.*the command was interrupted\n1\n"
-	c.Expect(nil, interrupt+"drain"+where, said+"1\n1\n$")
-	c.Expect(nil, interrupt+"undrain"+where, said+"2\n2\n$")
+	for _, signals := range [][2]string{{"SIGINT", "SIGTERM"}, {"SIGHUP", "SIGINT"}} {
+		c.Expect(nil, interrupt+"drain "+signals[0]+where, said+"1\n1\n$")
+		c.Expect(nil, interrupt+"undrain "+signals[1]+where, said+"2\n2\n$")
+	}
 }
 
 // TestDryRunsMatchRealOnes: drain --force and undrain do what their dry runs say. A job that has been forced off a

@@ -60,3 +60,27 @@ ask; for n in 3 1; do migrate $n $C >/dev/null; ask; done; end`, "^(same\n){3}st
 			"^same\nstatus 0\n$")
 	})
 }
+
+// TestStartTimeAfterCrash: an open stat of a migrated process stays correct when the mount daemon is restarted.
+func TestStartTimeAfterCrash(t *testing.T) {
+	t.Parallel()
+	c := startPatient(t, 2)
+	c.StartJob(1, "reader", `python3 -uc 'import os, time
+start = lambda text: text.rsplit(b")", 1)[1].split()[19]
+first = start(open("/proc/self/stat", "rb").read())
+time.sleep(0.05) # so that the kernel of node 2 has another start time
+open(f"/proc/{os.getpid()}/goto", "w").write("2")
+while open("/proc/self/where").read() != "2\n": time.sleep(0.01)
+whole, partial = (open("/proc/self/stat", "rb", 0) for _ in range(2))
+head = partial.read(5)
+print("open")
+while not os.path.exists("/srv/crashed"): time.sleep(0.01)
+texts = whole.read(), head + partial.read(), os.pread(whole.fileno(), 4096, 0), open("/proc/self/stat", "rb").read()
+print([start(text) == first and len(text.split()) for text in texts])'`)
+	c.WaitOutput(1, "cat /run/reader", "open")
+	c.KillDaemon(2, "mount")
+	c.Script(2, "touch /srv/crashed")
+	if got := c.WaitJob(1, "reader"); got != "open\n[52, 52, 52, 52]" {
+		t.Errorf("the reader prints %q", got)
+	}
+}
