@@ -44,18 +44,18 @@ func (m *Remote) elsewhere(pid id.PID) id.Node {
 // askPlace executes a call on the node that runs process pid, and returns that node. If it is this one, there is no
 // reply, and the caller's kernel must execute the call. While the process is in transit, askPlace waits.
 func (m *Remote) askPlace(ctx context.Context, pid id.PID, a ask) (reply call.Reply, at id.Node) {
-	search := place.Search{First: pid.Home()}
-	if m.mayBeOrphan(pid) {
-		var unsure bool
-		if search.First, unsure = m.search(ctx, pid); unsure { // ESRCH would mean that the process has ended
-			return call.Reply{Errno: unix.ETIMEDOUT}, 0
-		}
+	if m.homeHasGone(pid) {
+		return m.askOrphan(ctx, pid, a)
 	}
+	search := place.Search{First: pid.Home()}
 	n := search.First
 	if m.native(pid) && n != m.self {
 		n, _ = search.Next(n, m.self)
 	}
 	reply, at = m.follow(ctx, &search, n, pid, a)
+	if reply.Errno == unix.ESRCH && m.homeHasGone(pid) { // it has left during the call
+		return m.askOrphan(ctx, pid, a)
+	}
 	if at == 0 && reply.Errno == unix.ESRCH && m.forsaken(ctx, pid, a.r) {
 		return call.Reply{}, m.self
 	}
