@@ -198,6 +198,7 @@ func (s *Space) userProcesses(ctx context.Context) (all []jobs.Process, err erro
 		p.ParentAway = id.PID(p.Parent).Home() != s.cluster.Self() && surrogate.Is(int(p.Parent))
 		all, found = append(all, p), append(found, proc.Children(p.PID)...)
 	}
+	jobs.ReadOffsets(all)
 	return all, context.Cause(ctx)
 }
 

@@ -80,3 +80,18 @@ p.stdout.readline(); p.send_signal(signal.SIGINT); print(p.stderr.read(), p.wait
 	c.Expect(nil, "ssi reboot --rolling --resume",
 		"^The last rolling reboot finished .* ago.\nNode 2 has rebooted.\n$")
 }
+
+// TestSharedOffsetJoinsJobs: a script and a helper that it has detached move together, because they share a log.
+func TestSharedOffsetJoinsJobs(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 2)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, `cd /srv; mkfifo first second; echo text >input
+setsid -f sh -c 'setsid -f cat second; echo begin; exec cat first' </dev/null >log 2>&1
+for i in 1 2; do setsid -f sleep 9043 <input >/dev/null 2>&1; done`)
+	c.WaitProcesses(2, "cat (first|second)", 2)
+	c.WaitProcesses(2, "sleep 9043", 2)
+	c.Expect(nil, `cd /srv; ssi drain 2 | grep -o '^Job\|2 processes' | sort | uniq -c
+for fifo in first second; do echo $fifo >$fifo; until grep -q $fifo log; do sleep 0.01; done; done; cat log`,
+		"^ *1 2 processes\n *3 Job\nbegin\nfirst\nsecond\n$")
+}

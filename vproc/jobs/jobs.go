@@ -35,7 +35,7 @@ type Process struct {
 	SSHSession  bool // it is the part of sshd that serves one connection
 
 	Devpts    uint64   // the device of its /dev/pts, which qualifies the numbers of terminals
-	Shares    []string // names for its pipes, connections, terminals and shared memory
+	Shares    []string // names for its pipes, connections, terminals, shared memory and shared file offsets
 	Masters   []int32  // the terminals whose masters it has open
 	Terminals []int32  // the terminals that it has open
 	Input     string   // the name in Shares of its standard input, if that is a pipe
@@ -45,7 +45,8 @@ type Process struct {
 
 	Addresses []netip.Addr // see api.Job; Shares has them too
 
-	task int // see proc.Task
+	task  int         // see proc.Task
+	files []namedFile // for ReadOffsets
 }
 
 // Divide returns the jobs in order of PID. It omits the servers of logins, the caller, its ancestors and the readers

@@ -75,16 +75,22 @@ func (p *Process) readDescriptor(fd int, addresses []netip.Addr) {
 		p.Terminals = append(p.Terminals, p.addTerminal(number))
 	case link == "/dev/console" || strings.HasPrefix(link, "/dev/tty"):
 		p.Terminals = append(p.Terminals, p.Terminal)
-	case strings.HasPrefix(link, "/") && isFifo(p.task, fd):
-		p.Shares = append(p.Shares, link)
+	case strings.HasPrefix(link, "/"):
+		switch fileType(p.task, fd) {
+		case unix.S_IFIFO:
+			p.Shares = append(p.Shares, link)
+		case unix.S_IFREG, unix.S_IFDIR:
+			p.files = append(p.files, namedFile{link, fd})
+		}
 	}
 }
 
-func isFifo(pid, fd int) bool {
+// fileType returns the S_IFMT bits of an open file, or 0 if it was closed.
+func fileType(pid, fd int) uint16 {
 	var x unix.Statx_t
 	path := fmt.Sprintf("/proc/%d/fd/%d", pid, fd)
-	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
-	return err == nil && x.Mode&unix.S_IFMT == unix.S_IFIFO
+	_ = unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x)
+	return x.Mode & unix.S_IFMT
 }
 
 // addTerminal returns the device number of a pseudoterminal, as in proc_pid_stat(5).
