@@ -18,6 +18,7 @@ import (
 	"ssi/vproc/adoption"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -209,7 +210,7 @@ func (ht *holderTable) create(pid int32, p adoption.Process) error {
 func (ht *holderTable) holdsAny(ids []int32) bool {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	return slices.ContainsFunc(ids, ht.holds)
+	return slices.ContainsFunc(ids, ht.holds) || len(ht.formerMembers(ids)) > 0
 }
 
 func (ht *holderTable) holds(pid int32) bool {
@@ -222,12 +223,15 @@ func (ht *holderTable) holds(pid int32) bool {
 func (ht *holderTable) free(ids []int32) (done func(), err error) {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	held := slices.ContainsFunc(ids, ht.holds)
+	former := ht.formerMembers(ids)
+	held := slices.ContainsFunc(ids, ht.holds) || len(former) > 0
 	if held {
 		if err := ht.checkUnused(ids); err != nil {
 			return nil, err
 		}
-		ht.endFormerMembers(ids)
+	}
+	for _, pid := range former {
+		ht.end(pid, unix.WaitStatus(unix.SIGKILL))
 	}
 	for _, pid := range ids {
 		if ht.returning[pid]++; ht.holds(pid) {
@@ -235,6 +239,9 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 			ht.unreserve(pid)
 		}
 	}
+	poll.Until(ht.ctx, protocol.GraceTimeout, func() bool { // a zombie also keeps its group and session in use
+		return !slices.ContainsFunc(former, func(pid int32) bool { return unix.Kill(int(pid), 0) == nil })
+	})
 	if held || slices.ContainsFunc(ids, ht.c.Places.Stands) {
 		ht.c.Places.Tidy()
 	}
@@ -250,16 +257,20 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 	}, nil
 }
 
-// endFormerMembers ends the holders that would keep the groups and sessions of an arriving job in use. Their processes
+// formerMembers returns the holders that would keep the groups and sessions of an arriving job in use. Their processes
 // have usually just exited. For the others, the next update creates new holders.
-func (ht *holderTable) endFormerMembers(ids []int32) {
+func (ht *holderTable) formerMembers(ids []int32) (former []int32) {
+	if len(ids) == 0 {
+		return nil
+	}
 	for pid := range ht.held {
 		own, _ := proc.LogicalRelativesOf(pid)
 		if !slices.Contains(ids, pid) && (own.Parent <= 1 || ht.isHolder(own.Parent)) &&
 			(slices.Contains(ids, own.Group) || slices.Contains(ids, own.Session)) {
-			ht.end(pid, unix.WaitStatus(unix.SIGKILL))
+			former = append(former, pid)
 		}
 	}
+	return former
 }
 
 // checkUnused fails if a process would notice the end of the holders, or would keep an ID in use.
