@@ -15,6 +15,7 @@ import (
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
@@ -49,6 +50,7 @@ type fifos struct {
 
 	mu      sync.Mutex
 	table   map[special.File]*fifo
+	holds   map[*hold]bool
 	swept   int         // how many were left
 	entries rate.Shares // of table, for the fifos that were opened on this node
 	kept    rate.Shares // bytes of leftovers
@@ -59,6 +61,8 @@ type fifo struct {
 	file  special.File
 	name  string
 	users int // of this structure
+
+	entering int // opens and links that are being admitted; see enter
 
 	charged bool   // it counts in fifos.entries
 	uid     uint32 // its first opener on this node, who is charged for it and its leftovers
@@ -98,7 +102,8 @@ func (w *flow) ending() bool { return w.over || w.Ending() }
 
 // New makes the part of the role.
 func New(h *iod.Host, r *relay.Relay) iod.Part {
-	s := &fifos{host: h, relay: r, table: map[special.File]*fifo{}, running: make(chan struct{})}
+	s := &fifos{host: h, relay: r, table: map[special.File]*fifo{}, holds: map[*hold]bool{},
+		running: make(chan struct{})}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.seats, s.readers = names.New(h, "fifo-seat", s.seated), names.New(h, "fifo-readers", s.stays)
 	s.recall()
@@ -112,6 +117,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	h.Transport.Handle(methodFull, ics.Unary(s.full))
 	h.Transport.Handle(methodWrites, ics.Unary(s.writes))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
+	h.API.Handle(special.MethodHoldFifo, api.With(s.serveHold))
 	return iod.Part{Name: "fifos", Run: s.run, InUse: s.hasLeftovers, Volatile: s.hasVolatileLeftovers}
 }
 
@@ -201,6 +207,14 @@ func (s *fifos) prepare(ctx context.Context, u special.Use) error {
 		return err
 	}
 	defer s.put(f)
+	if s.isHeldBy(f, who.PID) {
+		return nil
+	}
+	leave, err := s.enter(ctx, f)
+	if err != nil {
+		return err
+	}
+	defer leave()
 	s.mu.Lock()
 	f.name = u.Name
 	s.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/special"
@@ -46,14 +47,50 @@ func (o *opener) through() bool {
 	const confirmTime = 50 * time.Millisecond
 	mayWait := o.suspectAt == 0 // once for each open, because some callers do not ask again
 	for began := time.Now(); ; time.Sleep(time.Millisecond) {
-		if call := special.Doing(o.TID); call != special.Running {
-			return call != o.Call || !bytes.Equal(o.path(), o.Path)
-		} else if o.computes(ticks(o.TID)) {
+		switch call := special.Doing(o.TID); {
+		case !bytes.Equal(o.path(), o.Path): // also after execve(2) or an exit
 			return true
-		} else if o.suspectAt == 0 || !mayWait || time.Since(began) > confirmTime {
+		case call != special.Running && call != o.Call, o.stopped():
+			return true
+		case call != special.Running:
+			return false
+		case o.computes(ticks(o.TID)):
+			return true
+		case time.Since(began) > confirmTime, (o.suspectAt == 0 || !mayWait) && o.tracer() == 0:
 			return false
 		}
 	}
+}
+
+// tracer returns the thread that traces the opener, or 0. An opener that runs for a migration will soon stop again.
+func (o opener) tracer() int {
+	status, _ := proc.File(o.TID, "status")
+	tid, _ := strconv.Atoi(string(proc.Field(status, "TracerPid"))) // 0 if it has exited
+	return tid
+}
+
+// interrupted reports whether a signal has stopped the thread, or a migration has frozen it.
+func (o opener) interrupted() bool {
+	tracer := o.tracer()
+	if tracer == 0 {
+		return o.stopped()
+	}
+	who, err := proc.IdentityOf(tracer)
+	cmdline, _ := proc.File(tracer, "cmdline") // empty if it has exited
+	return err == nil && keeper.IsRole(who.EUID, cmdline)
+}
+
+// stopped reports whether a signal or a tracer has stopped the thread. /proc still shows its call, but that has either
+// completed, or will be restarted and reported again.
+func (o opener) stopped() bool {
+	fields := statOf(o.TID)
+	return len(fields) > 0 && (fields[0] == "T" || fields[0] == "t")
+}
+
+// statOf returns the fields of a thread's stat that follow its name, or none if it has exited.
+func statOf(tid int) []string {
+	stat, _ := proc.File(tid, "task/"+strconv.Itoa(tid)+"/stat")
+	return proc.StatFields(stat)
 }
 
 // computes reports whether a running thread that has used the given ticks is past its open. Interrupts or a stalled
@@ -67,8 +104,7 @@ func (o *opener) computes(used int) bool {
 
 // ticks is utime and stime of a thread: proc_pid_stat(5).
 func ticks(tid int) (sum int) {
-	stat, _ := proc.File(tid, "task/"+strconv.Itoa(tid)+"/stat") // then it has ended
-	fields := proc.StatFields(stat)
+	fields := statOf(tid)
 	for _, field := range fields[min(11, len(fields)):min(13, len(fields))] {
 		n, _ := strconv.Atoi(field) // the kernel has written it
 		sum += n

@@ -157,7 +157,21 @@ func (s *fifos) openSink(f *fifo, from id.Node, setup *relay.Setup) (int, error)
 	if !s.dialed(f, from) {
 		return -1, unix.ENXIO
 	}
-	if s.busy(&f.readers) { // from the moment that a reader wakes, there must be a writer
+	s.mu.Lock()
+	f.readers.busy()
+	opening := slices.Clone(f.readers.openers)
+	s.mu.Unlock()
+	fd, err := s.openWriter(f, setup, len(opening) > 0)
+	if err == nil && slices.ContainsFunc(opening, opener.interrupted) && sys.Events(fd, 0)&unix.POLLERR != 0 {
+		_ = unix.Close(fd)
+		return -1, unix.ENXIO // the reader has left its open just before the writer came, and will repeat it
+	}
+	return fd, err
+}
+
+// openWriter opens a fifo for writing. If readers are in their open, it lets them through.
+func (s *fifos) openWriter(f *fifo, setup *relay.Setup, opening bool) (int, error) {
+	if opening { // from the moment that a reader wakes, there must be a writer
 		both, _ := setup.Open(f.file.OpenCall(unix.O_RDWR)) // then the next one fails, too
 		defer func() { _ = unix.Close(both) }()
 	}
@@ -178,6 +192,11 @@ func (s *fifos) openSink(f *fifo, from id.Node, setup *relay.Setup) (int, error)
 func (s *fifos) admit(ctx context.Context, c relay.Call) (end relay.End, err error) {
 	f := s.get(special.File(c.Address))
 	defer s.put(f)
+	leave, err := s.enter(ctx, f)
+	if err != nil {
+		return end, err
+	}
+	defer leave()
 	select {
 	case f.admitting <- struct{}{}:
 	case <-ctx.Done():

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/special"
@@ -31,10 +33,14 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 	case f.Flags&(unix.O_DIRECT|unix.O_PATH) != 0:
 		return errors.New("the FIFO is open with O_DIRECT or O_PATH")
 	case f.stat.Nlink == 0:
-		if pid := s.others.userOfUnlinked(f); pid != 0 { // iod also has one for a moment after an open
+		if pid := s.others.userOf(f); pid != 0 { // iod also has one for a moment after an open
 			return fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
 		}
 		f.Special = specialOf(f)
+	case f.mode() != unix.O_WRONLY:
+		if err := s.holdFifo(f); err != nil {
+			return err
+		}
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
 	hungUp := uint64(sys.Events(f.own, 0)&unix.POLLHUP) / unix.POLLHUP
@@ -45,6 +51,27 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 		f.Data, s.set.fifos[key] = slices.Concat(pieces...), true
 	}
 	return err
+}
+
+// holdFifo ensures that no other process writes to a FIFO until the snapshot is closed.
+func (s *Snapshot) holdFifo(f *openFile) error {
+	ctx, cancel := context.WithTimeout(context.Background(), fifoTimeout)
+	defer cancel()
+	hold, err := special.HoldFifo(ctx, special.FifoID{Device: f.stat.Dev, Inode: f.stat.Ino})
+	if errno.Is(err, errno.NotFound) {
+		return errors.New("iod runs an earlier release, which cannot move a FIFO safely")
+	} else if err != nil {
+		return fmt.Errorf("%w; %w", err, socket.ErrBusy)
+	}
+	s.fifoHolds = append(s.fifoHolds, hold)
+	// A writer may have opened it since s.others was listed.
+	now := others{files: map[string][]holder{},
+		but: func(pid int) bool { return s.others.but(pid) || pid == os.Getpid() }}
+	now.readLinks()
+	if pid := now.userOf(f); pid != 0 {
+		return fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
+	}
+	return nil
 }
 
 // findFifo opens a FIFO as O_PATH.

@@ -99,7 +99,10 @@ func (s *Snapshot) passed(fd int) (*openFile, error) {
 func (s *Snapshot) Close() {
 	if s != nil {
 		usock.CloseAll(s.held)
-		s.held = nil
+		for _, hold := range s.fifoHolds {
+			_ = hold.Close()
+		}
+		s.held, s.fifoHolds = nil, nil
 		s.leases.release()
 	}
 }

@@ -2,12 +2,14 @@ package image
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/socket"
 )
 
 // A pipe is one that no other process has. Values are its inode and its capacity; the first of its files has what is
@@ -22,10 +24,13 @@ func describePipe(s *Snapshot, f *openFile) error {
 		holders = slices.DeleteFunc(slices.Clone(holders), func(h holder) bool { return !h.isEnd() })
 	}
 	switch {
+	case !strings.HasPrefix(f.link, "pipe:") && s.InJob() && !s.savesJob():
+		if len(holders) > 0 { // most writers close it at once
+			return fmt.Errorf("%w; %w", sharedWith(holders[0].pid), socket.ErrBusy)
+		}
+		return s.describeFifo(f)
 	case len(holders) > 0:
 		return s.leavePipe(f, sharedWith(holders[0].pid))
-	case !strings.HasPrefix(f.link, "pipe:") && s.InJob() && !s.savesJob():
-		return s.describeFifo(f)
 	case !strings.HasPrefix(f.link, "pipe:"):
 		return s.leavePipe(f, errors.New("a fifo cannot be saved"))
 	case s.endUnseen(f):

@@ -109,9 +109,9 @@ func (r *Restorer) emptyFileSystem() (int, error) {
 	return r.keep(unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID))
 }
 
-// userOfUnlinked returns another process that has an end of an unlinked FIFO, or 0. The iod daemon has one, under
-// another name, for the processes of other nodes.
-func (o *others) userOfUnlinked(f *openFile) int {
+// userOf returns another process that has an end of a FIFO, or 0. The iod daemon has one, under another name, for the
+// processes of other nodes.
+func (o *others) userOf(f *openFile) int {
 	var all []holder
 	for _, d := range o.listed[f.inode] {
 		all = append(all, holderOf(d))
