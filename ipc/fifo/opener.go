@@ -52,7 +52,7 @@ func (o *opener) through() bool {
 			return true
 		case call != special.Running && call != o.Call, o.stopped():
 			return true
-		case call != special.Running:
+		case call != special.Running && special.Doing(o.TID) == call: // else a tracer may have resumed it meanwhile
 			return false
 		case o.computes(ticks(o.TID)):
 			return true

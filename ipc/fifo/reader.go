@@ -162,11 +162,17 @@ func (s *fifos) openSink(f *fifo, from id.Node, setup *relay.Setup) (int, error)
 	opening := slices.Clone(f.readers.openers)
 	s.mu.Unlock()
 	fd, err := s.openWriter(f, setup, len(opening) > 0)
-	if err == nil && slices.ContainsFunc(opening, opener.interrupted) && sys.Events(fd, 0)&unix.POLLERR != 0 {
+	if err == nil && slices.ContainsFunc(opening, opener.interrupted) && !s.hasReader(f) {
 		_ = unix.Close(fd)
 		return -1, unix.ENXIO // the reader has left its open just before the writer came, and will repeat it
 	}
 	return fd, err
+}
+
+// hasReader reports whether another process of this node reads a fifo, or is opening it to do so.
+func (s *fifos) hasReader(f *fifo) bool {
+	in, known := inodeAt(unix.AT_FDCWD, string(f.file))
+	return s.busy(&f.readers) || !known || openFifos(unix.S_IRUSR)[in]
 }
 
 // openWriter opens a fifo for writing. If readers are in their open, it lets them through.
