@@ -62,9 +62,9 @@ func (a *Agent) takeTurn(ctx context.Context, drain bool) error {
 	return a.lendInit(ctx)
 }
 
-// preventReplay prepares for a daemon of release e6d5524d, which acts on every node death that it replays from the log.
-// It would kill the commands of nodes that have long rejoined. Other releases need no snapshot, so a failure must not
-// stop the upgrade.
+// preventReplay prepares for a daemon of release e6d5524d, which acts on every departure that it replays from the
+// log. It would kill the commands of nodes that have long rejoined. Other releases need no snapshot, so a failure must
+// not stop the upgrade.
 func (a *Agent) preventReplay(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, a.Cluster.NodeLease()/8) // a trial lasts half a lease
 	defer cancel()
