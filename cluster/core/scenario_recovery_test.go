@@ -127,7 +127,13 @@ func TestBigSnapshot(t *testing.T) {
 		runUntil(t, w, 5*time.Second, "written", func() bool { return done })
 	}
 	l := w.initHolder()
-	l.do(func() { l.core.takeCompact(); l.core.compact.Keep = l.core.rep.index + 1 })
+	l.do(func() {
+		job, err := l.core.Compaction()
+		if err != nil {
+			t.Fatal(err)
+		}
+		job.Keep, l.core.compact = l.core.rep.index+1, job
+	})
 	w.Conditions.Loss = 0.05
 	for i := range 2 {
 		num := id.Node(3 + i)
