@@ -223,11 +223,12 @@ func (ht *holderTable) holds(pid int32) bool {
 func (ht *holderTable) free(ids []int32) (done func(), err error) {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	former := ht.formerMembers(ids)
-	held := slices.ContainsFunc(ids, ht.holds) || len(former) > 0
-	if held {
-		if err := ht.checkUnused(ids); err != nil {
+	held, former := slices.ContainsFunc(ids, ht.holds), ht.formerMembers(ids)
+	if held || len(former) > 0 {
+		if err := ht.checkUnused(ids); err != nil && held {
 			return nil, err
+		} else if err != nil { // the session stays in use, so the holders in it may stay too
+			former = nil
 		}
 	}
 	for _, pid := range former {
@@ -242,7 +243,7 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 	poll.Until(ht.ctx, protocol.GraceTimeout, func() bool { // a zombie also keeps its group and session in use
 		return !slices.ContainsFunc(former, func(pid int32) bool { return unix.Kill(int(pid), 0) == nil })
 	})
-	if held || slices.ContainsFunc(ids, ht.c.Places.Stands) {
+	if held || len(former) > 0 || slices.ContainsFunc(ids, ht.c.Places.Stands) {
 		ht.c.Places.Tidy()
 	}
 	return func() {
