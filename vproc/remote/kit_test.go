@@ -164,16 +164,6 @@ type Message struct {
 	Bytes []byte
 }
 
-// Start says what to start: a program for a user, in a group or a session of its
-// own, with standard output to a file. Environment is that of the tests.
-type Start struct {
-	Args    []string
-	UID     uint32
-	Group   int // Pgid of exec
-	Session bool
-	Output  string
-}
-
 func serveHome(home string) error {
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	h := &Home{}
@@ -250,25 +240,6 @@ func (h *Home) Protect(pids []int, _ *bool) error {
 // Start starts a program and tells its PID. Whose daemon is killed, it goes on.
 func (h *Home) Start(s Start, pid *int) error { return s.start(pid) }
 
-func (s Start) start(pid *int) error {
-	cmd := exec.Command(s.Args[0], s.Args[1:]...)
-	// As programs of users are, it is no child of the daemon but of PID 1, which reaps it.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_PARENT, Setpgid: s.Group >= 0 && !s.Session, Pgid: max(s.Group, 0), Setsid: s.Session, Credential: &syscall.Credential{Uid: s.UID, Gid: s.UID}}
-	if s.Output != "" {
-		f, err := os.OpenFile(s.Output, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666)
-		if err != nil {
-			return err
-		}
-		defer func() { _ = f.Close() }()
-		cmd.Stdout, cmd.Stderr = f, f
-	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	*pid = cmd.Process.Pid
-	return cmd.Process.Release()
-}
-
 // world is node 1, and node 2 with a daemon.
 type world struct {
 	t     testing.TB
@@ -326,7 +297,12 @@ func (w *world) here(s Start) int {
 	w.t.Helper()
 	var pid int
 	testkit.Must(w.t, s.start(&pid))
-	w.t.Cleanup(func() { _ = unix.Kill(pid, unix.SIGKILL) })
+	w.t.Cleanup(func() {
+		_ = unix.Kill(pid, unix.SIGKILL)
+		if s.PID != 0 { // a later test may use the number
+			testkit.Eventually(w.t, "the end of the process", func() bool { return unix.Kill(pid, 0) != nil })
+		}
+	})
 	return pid
 }
 

@@ -61,28 +61,6 @@ func (h *Home) Know(where map[id.PID]id.Node, _ *bool) error {
 	return os.WriteFile(h.knowledge(), b, 0o600)
 }
 
-// Place starts a program under a PID, which may be of another node.
-func (h *Home) Place(p Placement, _ *bool) error {
-	defer func() { _ = useWindow(h.self) }()
-	for range 20 { // a thread of this program may take the number
-		if err := os.WriteFile("/proc/sys/kernel/ns_last_pid", fmt.Append(nil, p.PID-1), 0); err != nil {
-			return err
-		}
-		var pid int
-		if err := p.Start.start(&pid); err != nil || pid == p.PID {
-			return err
-		}
-		_ = unix.Kill(pid, unix.SIGKILL)
-	}
-	return fmt.Errorf("PID %d is taken", p.PID)
-}
-
-// Placement is a program and its PID.
-type Placement struct {
-	Start Start
-	PID   int
-}
-
 // Order is a caught call of a process of the node: an encoded request. File is 1
 // more than the number of the file that it means, or 0.
 type Order struct {
@@ -178,11 +156,9 @@ const (
 // threaded is taker with another thread, which has its TID from the window of the
 // node; both take all signals.
 var threadedStart = strings.Replace(taker, `print("ready"`, `
-import threading, time
-if len(sys.argv) > 2:
-    while not os.path.exists(sys.argv[2]): time.sleep(0.001)
-    t = threading.Thread(target=signal.pause, daemon=True); t.start()
-    print("thread", t.native_id, flush=True)
+import threading
+t = threading.Thread(target=signal.pause, daemon=True); t.start()
+print("thread", t.native_id, flush=True)
 print("ready"`, 1)
 
 func newMachines(t testing.TB) *machines {
@@ -200,18 +176,11 @@ func newMachines(t testing.TB) *machines {
 		testkit.Eventually(t, "a node", func() bool { return w.try(n, "Die", int64(0), new(bool)) == nil })
 	}
 	w.leader = w.start(homeNode, Start{Args: sleeps(), UID: alice, Group: 0})
-	w.do(lifeNode, "Place", Placement{Start{Args: sleeps(), UID: alice}, w.leader}, new(bool)) // its stand-in
+	w.do(lifeNode, "Start", Start{Args: sleeps(), UID: alice, PID: w.leader}, new(int)) // its surrogate
 	w.out = filepath.Join(dir, "out")
-	for range 5 { // until a number is free on both
-		w.pid = w.start(homeNode, Start{Args: sleeps(), UID: alice, Group: w.leader})
-		flag := filepath.Join(dir, "flag")
-		s := Start{Args: []string{"python3", "-c", threadedStart, fmt.Sprint(alice), flag}, Group: w.leader, Output: w.out}
-		if err = w.try(lifeNode, "Place", Placement{s, w.pid}, new(bool)); err == nil {
-			testkit.Must(t, os.WriteFile(flag, nil, 0o600))
-			break
-		}
-	}
-	testkit.Must(t, err)
+	w.pid = w.start(homeNode, Start{Args: sleeps(), UID: alice, Group: w.leader})
+	args := []string{"python3", "-c", threadedStart, fmt.Sprint(alice)}
+	w.do(lifeNode, "Start", Start{Args: args, Group: w.leader, Output: w.out, PID: w.pid}, new(int))
 	testkit.Eventually(t, "the process", func() bool {
 		all := strings.Fields(strings.Join(lines(t, w.out), " "))
 		if len(all) == 4 && all[2] == "ready" {

@@ -14,7 +14,6 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/testkit"
-	"ssi/vproc/window"
 )
 
 // Outcomes are put together as one kernel does it.
@@ -154,11 +153,7 @@ func TestGroups(t *testing.T) {
 	taken(t, out, unix.SIGUSR2)
 
 	// What is here as well is the caller's kernel's; but not what stands for others.
-	testkit.Must(t, window.SetLast(leader-1))
-	stands := w.here(Start{Args: sleeps(), UID: alice})
-	if stands != leader {
-		t.Fatalf("PID %d, want %d", stands, leader)
-	}
+	stands := w.here(Start{Args: sleeps(), UID: alice, PID: leader})
 	testkit.Must(t, unix.Setpriority(unix.PRIO_PROCESS, stands, -10))
 	if got := said(w.call(al, call.Kill, -leader, 0)); got != "continue" {
 		t.Errorf("a group here and there: %s", got)

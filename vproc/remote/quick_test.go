@@ -8,8 +8,6 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
-	"ssi/internal/testkit"
-	"ssi/vproc/window"
 )
 
 // What Quick decides knowing little of the caller, Handle says too, and nobody is
@@ -145,9 +143,5 @@ func TestAllowed(t *testing.T) {
 // stands starts a program here that has the PID pid of another node.
 func (w *world) stands(pid int) int {
 	w.t.Helper()
-	testkit.Must(w.t, window.SetLast(pid-1))
-	if got := w.here(Start{Args: sleeps()}); got != pid {
-		w.t.Fatalf("PID %d, want %d", got, pid)
-	}
-	return pid
+	return w.here(Start{Args: sleeps(), PID: pid})
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/gate"
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/testkit"
 )
@@ -281,9 +282,7 @@ func BenchmarkKill(b *testing.B) {
 	src, program := filepath.Join(w.dir, "killer.c"), filepath.Join(w.dir, "killer")
 	testkit.Must(b, os.WriteFile(src, []byte(killer), 0o600))
 	compile(b, program, src)
-	testkit.Must(b, useWindow(2))
-	pid := w.here(Start{Args: sleeps()})
-	testkit.Must(b, useWindow(1))
+	pid := w.stands(2<<id.PIDShift + 7)
 	cmd, begin := w.startGate([]string{program, fmt.Sprint(pid), "5000"})
 	var out strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, os.Stderr
