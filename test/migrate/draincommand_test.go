@@ -48,7 +48,7 @@ func TestDryRunsMatchRealOnes(t *testing.T) {
 	c.ExpectStatus(nil, "migrate --dry-run -j 2 $(pgrep -xf 'sleep 9041')", 1, "^$", "drained")
 	c.Expect(nil, "ssi undrain 2", "^Job .* has moved from node 1 to node 2")
 
-	c.Script(2, "cd /; setsid -f sleep 9042 </dev/null >/dev/null 2>&1 3>/var/tmp/log")
+	c.Script(2, "cd /; setsid -f sh -c 'exec sleep 9042 3>/var/tmp/log' </dev/null >/dev/null 2>&1")
 	c.WaitProcesses(2, "sleep 9042", 1)
 	const where = "where_pid $(pgrep -xf 'sleep 9042')"
 	c.ExpectStatus(nil, "ssi drain -n 2", 1, `depends on node 2: .*descriptor 3.*; it may also need`, "would be lost")
