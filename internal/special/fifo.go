@@ -2,13 +2,17 @@ package special
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"syscall"
+	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 )
 
-// MethodHoldFifo is a method of iod for root, which takes a FifoID and upgrades the connection.
+// MethodHoldFifo is a method of iod for root, which takes a FifoID and upgrades the connection. iod sends one byte
+// when it has stored the hold.
 const MethodHoldFifo = "ssi.ipc.HoldFifo"
 
 // FifoID identifies a FIFO on this node, as stat(2) does.
@@ -17,10 +21,16 @@ type FifoID struct {
 	Inode  uint64 `json:"inode"`
 }
 
-// HoldFifo makes new opens of a FIFO that this node reads wait, on all nodes, until the result is closed or iod exits.
+// FifoHold is a connection to iod. The hold lasts until its last descriptor is closed, even if iod restarts.
+type FifoHold interface {
+	io.Closer
+	syscall.Conn
+}
+
+// HoldFifo makes new opens of a FIFO that this node reads wait, on all nodes, until the result is closed.
 // It returns when the writers that were in their open have a descriptor. An earlier release of iod answers with
 // errno.NotFound.
-func HoldFifo(ctx context.Context, fifo FifoID) (io.Closer, error) {
+func HoldFifo(ctx context.Context, fifo FifoID) (FifoHold, error) {
 	c, err := api.DialPath(ctx, keeper.IODSocket)
 	if err != nil {
 		return nil, err
@@ -30,5 +40,10 @@ func HoldFifo(ctx context.Context, fifo FifoID) (io.Closer, error) {
 		_ = c.Close()
 		return nil, err
 	}
-	return conn, nil
+	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
+	if _, err := io.ReadFull(conn, make([]byte, 1)); err != nil {
+		_ = conn.Close()
+		return nil, fmt.Errorf("iod has not confirmed the hold on the FIFO: %w", err)
+	}
+	return conn.(FifoHold), nil
 }

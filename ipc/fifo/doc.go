@@ -18,7 +18,7 @@
 // FIFO migrates, opens wait (hold.go).
 //
 // Ownership is recorded in a file under /run, so it survives a daemon restart. Package relay restores links,
-// leftover data, the opens in progress, and the links that are being dialed (dial.go).
+// leftover data, holds, the opens in progress, and the links that are being dialed (dial.go).
 //
 // # Goroutines and locks
 //

@@ -111,6 +111,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	r.HandleRestore(kind, s.restore)
 	r.HandleSetups(kind, s.restoreSetup)
 	relay.HandleRecords(r, kind, s.restoreDoor)
+	relay.HandleRecords(r, holdKind, s.restoreHold)
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
 	h.Transport.Handle(methodResume, ics.Unary(s.resume))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,6 +16,8 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/retry"
 	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/ipc/relay"
 )
 
 // A migration copies the content of a FIFO while its reader is frozen. Data that is written between the copy and the
@@ -22,39 +26,99 @@ import (
 // holdTimeout is how long a hold waits for the opens that are in progress.
 const holdTimeout = 500 * time.Millisecond
 
+// holdKind is the kind of the relay.Record that keeps a hold and its connection for the next daemon.
+const holdKind = "fifo hold"
+
 // hold is a migration's claim on a FIFO.
 type hold struct {
-	inode    inode
-	owner    int32 // the process that has requested it
+	File  special.FifoID
+	Owner int32 // the process that has requested it
+
 	released chan struct{}
 }
 
-// serveHold serves special.MethodHoldFifo. The hold ends with the caller's connection.
-func (s *fifos) serveHold(ctx context.Context, call *api.Call, file special.FifoID) error {
-	if !call.Peer.Root() {
-		return errno.New(errno.Permission, call.Method, 0, "only root may do this")
-	}
-	h := &hold{inode: inode{unix.Major(file.Device), unix.Minor(file.Device), file.Inode}, owner: call.Peer.PID,
-		released: make(chan struct{})}
+func (h *hold) inode() inode {
+	return inode{unix.Major(h.File.Device), unix.Minor(h.File.Device), h.File.Inode}
+}
+
+// addHold makes opens wait until release is called.
+func (s *fifos) addHold(h *hold) (release func()) {
+	h.released = make(chan struct{})
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.holds[h] = true
-	s.mu.Unlock()
-	defer func() {
+	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.holds, h)
 		close(h.released)
-	}()
+	}
+}
+
+// serveHold serves special.MethodHoldFifo.
+func (s *fifos) serveHold(ctx context.Context, call *api.Call, file special.FifoID) error {
+	if !call.Peer.Root() {
+		return errno.New(errno.Permission, call.Method, 0, "only root may do this")
+	}
+	h := &hold{File: file, Owner: call.Peer.PID}
+	release := s.addHold(h)
+	own, record, err := s.grant(ctx, call, h)
+	if err != nil {
+		release()
+		return err
+	}
+	s.keepHold(own, record, release)
+	return nil
+}
+
+// grant confirms a hold to its owner, and returns a duplicate of the connection.
+func (s *fifos) grant(ctx context.Context, call *api.Call, h *hold) (*os.File, *relay.Record, error) {
 	if !s.awaitOpens(ctx, h) {
-		return errno.New(errno.Unavailable, "", 0, "another process is opening the FIFO")
+		return nil, nil, errno.New(errno.Unavailable, "", 0, "another process is opening the FIFO")
 	}
 	conn, err := call.Upgrade(struct{}{})
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	_, _ = io.Copy(io.Discard, conn) // any end of the connection is the release
-	return nil
+	own, record := -1, s.relay.NewRecord(holdKind)
+	if err = sys.Control(conn.(syscall.Conn), func(fd int) (err error) {
+		if err = record.Store(h, fd); err == nil {
+			own, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		}
+		return err
+	}); err != nil {
+		record.Drop()
+		return nil, nil, err
+	}
+	_, _ = conn.Write([]byte{0}) // keepHold notices if the owner has gone
+	return os.NewFile(uintptr(own), holdKind), record, nil
+}
+
+// restoreHold takes over a hold of the previous daemon.
+func (s *fifos) restoreHold(record *relay.Record, h *hold, fds []int) {
+	if len(fds) == 0 {
+		record.Drop()
+		return
+	}
+	s.keepHold(os.NewFile(uintptr(fds[0]), holdKind), record, s.addHold(h))
+}
+
+// keepHold releases a hold when its non-blocking connection ends. If the daemon stops first, the hold stays.
+func (s *fifos) keepHold(conn *os.File, record *relay.Record, release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		_ = conn.Close()
+		return
+	}
+	s.wg.Go(func() {
+		defer context.AfterFunc(s.ctx, func() { _ = conn.Close() })()
+		if _, _ = io.Copy(io.Discard, conn); s.ctx.Err() == nil {
+			record.Drop()
+			release()
+		}
+		_ = conn.Close()
+	})
 }
 
 // awaitOpens reports whether the opens that were admitted before a hold have completed in time. It ignores readers
@@ -68,7 +132,7 @@ func (s *fifos) awaitOpens(ctx context.Context, h *hold) bool {
 			return f.entering == 0 && len(f.writers.openers)+len(f.readers.openers) == 0
 		})
 		s.mu.Unlock()
-		if !slices.ContainsFunc(opening, func(f *fifo) bool { return f.is(h.inode) && s.isOpening(f, h) }) {
+		if !slices.ContainsFunc(opening, func(f *fifo) bool { return f.is(h.inode()) && s.isOpening(f, h) }) {
 			return true
 		}
 	}
@@ -87,7 +151,7 @@ func (s *fifos) isOpening(f *fifo, h *hold) bool {
 
 // owns reports whether an opener is a thread of the hold's owner, whose opens never block.
 func (h *hold) owns(o opener) bool {
-	return unix.Access(fmt.Sprintf("/proc/%d/task/%d", h.owner, o.TID), unix.F_OK) == nil
+	return unix.Access(fmt.Sprintf("/proc/%d/task/%d", h.Owner, o.TID), unix.F_OK) == nil
 }
 
 // isHeldBy reports whether a process holds a fifo. It opens that only to copy the content.
@@ -95,7 +159,7 @@ func (s *fifos) isHeldBy(f *fifo, pid int) bool {
 	s.mu.Lock()
 	holds := slices.Collect(maps.Keys(s.holds))
 	s.mu.Unlock()
-	return slices.ContainsFunc(holds, func(h *hold) bool { return int(h.owner) == pid && f.is(h.inode) })
+	return slices.ContainsFunc(holds, func(h *hold) bool { return int(h.Owner) == pid && f.is(h.inode()) })
 }
 
 func (f *fifo) is(in inode) bool {
@@ -115,7 +179,7 @@ func (s *fifos) enter(ctx context.Context, f *fifo) (leave func(), err error) {
 		f.entering++
 		holds := slices.Collect(maps.Keys(s.holds))
 		s.mu.Unlock()
-		i := slices.IndexFunc(holds, func(h *hold) bool { return f.is(h.inode) })
+		i := slices.IndexFunc(holds, func(h *hold) bool { return f.is(h.inode()) })
 		if i < 0 {
 			return leave, nil
 		}

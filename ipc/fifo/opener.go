@@ -75,8 +75,13 @@ func (o opener) interrupted() bool {
 	if tracer == 0 {
 		return o.stopped()
 	}
-	who, err := proc.IdentityOf(tracer)
-	cmdline, _ := proc.File(tracer, "cmdline") // empty if it has exited
+	return isDaemon(tracer)
+}
+
+// isDaemon reports whether a thread belongs to one of ssi's daemons.
+func isDaemon(tid int) bool {
+	who, err := proc.IdentityOf(tid)
+	cmdline, _ := proc.File(tid, "cmdline") // empty if it has exited
 	return err == nil && keeper.IsRole(who.EUID, cmdline)
 }
 

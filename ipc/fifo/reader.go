@@ -51,6 +51,8 @@ func (s *fifos) takeSeat(ctx context.Context, f *fifo, o opener) error {
 		case found.Node == 0:
 			s.closeOutlet(f)
 			_, err = s.arrive(f, o, theSeat)
+		case isDaemon(o.TID): // rexecd repeats its claim until the source of a migration has closed the FIFO
+			err = unix.EBUSY
 		case proc.LocalView(o.TID):
 			s.closeOutlet(f)
 			_, err = s.arrive(f, o, ownSeat)

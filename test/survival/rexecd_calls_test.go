@@ -45,18 +45,32 @@ setsid -f /usr/bin/python3 jobunix.py /run/sockets </dev/null >/dev/null 2>&1; c
 	runCrashes(t, c, "crashpoints.py", "jobunix.py crash", "")
 }
 
+// TestFifoSurvivesDaemons kills rexecd or iod while the reader of a FIFO migrates. Each line that a writer has written
+// meanwhile must arrive once.
+func TestFifoSurvivesDaemons(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	for _, n := range harness.FirstNodes(3) {
+		c.WaitOutput(n, "findmnt -no FSTYPE /", api.KindCFS)
+	}
+	c.Install("crashpoints.py", "fifocrashes.py")
+	runCrashes(t, c, "crashpoints.py", "fifocrashes.py crash", "")
+}
+
 // runCrashes starts a killer on each of three nodes, and runs a driver with a seed, a number of random crashes and
 // further arguments. Both are Python programs in /srv.
 func runCrashes(t *testing.T, c *harness.Cluster, killer, driver, arguments string) {
-	const python = "/usr/bin/python3 -B /srv/"
+	const python = "/usr/bin/python3 -B"
 	seed := cmp.Or(os.Getenv("SSI_TEST_SEED"), fmt.Sprint(rand.Uint32()))
 	rounds := cmp.Or(os.Getenv("SSI_TEST_CRASHES"), fmt.Sprint(harness.Rounds(0, 30)))
 	t.Logf("SSI_TEST_SEED=%s", seed)
 	for _, n := range harness.FirstNodes(3) {
-		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s killer %d </dev/null >/dev/null 2>&1", python+killer, n))
+		c.Script(n, "cp /srv/*.py /run") // the console does not see a root on CFS
+		c.Must(n, "sh", "-c", fmt.Sprintf("setsid -f %s /run/%s killer %d </dev/null >/dev/null 2>&1",
+			python, killer, n))
 		c.WaitConsoleOutput(n, "ss -Htln", ":7301")
 	}
-	c.StartJob(1, "job", fmt.Sprintf("%s %s %s %s", python+driver, seed, rounds, arguments))
+	c.StartJob(1, "job", fmt.Sprintf("%s /srv/%s %s %s %s", python, driver, seed, rounds, arguments))
 	var out string
 	defer func() { t.Log(out) }()
 	for !strings.Contains(out, "\nstatus ") {

@@ -61,9 +61,9 @@ SCENARIOS = {
 }
 
 
-def find_rexecd(other_than=None):
+def find_daemon(name, other_than=None):
     while True:
-        found = subprocess.run(["pgrep", "-P", "1", "-lxf", "ssi rexecd"], capture_output=True).stdout.splitlines()
+        found = subprocess.run(["pgrep", "-P", "1", "-lxf", "ssi " + name], capture_output=True).stdout.splitlines()
         found = [line.split()[0] for line in found if b"ssi-stream" not in line]
         if found and int(found[0]) != other_than:
             return int(found[0])
@@ -110,7 +110,8 @@ def call_name(tid):
 
 
 def trace(pid, name, number, out):
-    """Reports each call, and kills the daemon before the given one."""
+    """Reports each call, and kills the daemon before the given one. CALL:DAEMON kills another daemon instead."""
+    name, _, other = name.partition(":")
     for tid in map(int, os.listdir(f"/proc/{pid}/task")):
         libc.ptrace(0x4206, tid, 0, 1 | 8)  # PTRACE_O_TRACESYSGOOD, PTRACE_O_TRACECLONE
         libc.ptrace(0x4207, tid, 0, 0)
@@ -120,6 +121,10 @@ def trace(pid, name, number, out):
         stop = status >> 8
         if stop == 0x85 and (call := call_name(tid)):
             number -= call == name
+            if number == 0 and other:
+                os.kill(killed := find_daemon(other), signal.SIGKILL)
+                find_daemon(other, killed)
+                return time.sleep(1)  # lets its successor act while rexecd waits
             if number == 0:
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(ROOT + DIRECTORY, ROOT + RENAMED)
@@ -132,10 +137,10 @@ def killer(node):
     conn = socket.create_server((f"10.85.0.{node}", PORT)).accept()[0]
     lines = conn.makefile()
     for line in lines:
-        pid = find_rexecd()
+        pid = find_daemon("rexecd")
         if line == "restart\n":  # an orderly exit resets PID 1's backoff
             os.kill(pid, signal.SIGTERM)
-            find_rexecd(pid)
+            find_daemon("rexecd", pid)
             conn.send(b"\n")
             continue
         name, number = line.split()

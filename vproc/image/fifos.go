@@ -23,8 +23,12 @@ import (
 // file system, also has File.Special, and is copied.
 const kindFifo = "fifo"
 
-// fifoTimeout is how long the source may take to close a FIFO after the commit.
-const fifoTimeout = 5 * time.Second
+const (
+	// holdTimeout is how long iod may take to grant a hold on a FIFO.
+	holdTimeout = 5 * time.Second
+	// claimTimeout is how long the source may take to close a FIFO after the commit, even if its rexecd restarts.
+	claimTimeout = time.Minute
+)
 
 func (s *Snapshot) describeFifo(f *openFile) error {
 	switch {
@@ -55,7 +59,7 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 
 // holdFifo ensures that no other process writes to a FIFO until the snapshot is closed.
 func (s *Snapshot) holdFifo(f *openFile) error {
-	ctx, cancel := context.WithTimeout(context.Background(), fifoTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), holdTimeout)
 	defer cancel()
 	hold, err := special.HoldFifo(ctx, special.FifoID{Device: f.stat.Dev, Inode: f.stat.Ino})
 	if errno.Is(err, errno.NotFound) {
@@ -73,6 +77,9 @@ func (s *Snapshot) holdFifo(f *openFile) error {
 	}
 	return nil
 }
+
+// FifoHolds returns the connections that hold the FIFOs of the process. They stay open until Close.
+func (s *Snapshot) FifoHolds() []special.FifoHold { return s.fifoHolds }
 
 // findFifo opens a FIFO as O_PATH.
 func (r *Restorer) findFifo(f *File) (int, error) {
@@ -131,17 +138,30 @@ func writeAll(fd int, data []byte) error {
 	return nil
 }
 
-// ClaimFifos makes this node the one that reads the FIFOs of a process, which now runs here; see package fifo.
-func (p *Process) ClaimFifos(ctx context.Context) (failed error) {
-	ctx, cancel := context.WithTimeout(ctx, fifoTimeout)
-	defer cancel()
+// FifoReader is a descriptor with which a process reads a FIFO on CFS.
+type FifoReader struct {
+	FD    int
+	Inode uint64
+}
+
+// FifoReaders returns the descriptors that need ClaimFifos after a migration.
+func (p *Process) FifoReaders() (readers []FifoReader) {
 	for _, f := range p.Files {
-		if f.Kind != kindFifo || f.Special != nil || f.mode() == unix.O_WRONLY {
-			continue
+		if f.Kind == kindFifo && f.Special == nil && f.mode() != unix.O_WRONLY {
+			readers = append(readers, FifoReader{f.first(), f.Values[0]})
 		}
+	}
+	return readers
+}
+
+// ClaimFifos makes this node the one that reads the FIFOs of a process, which now runs here; see package fifo.
+func ClaimFifos(ctx context.Context, pid int, readers []FifoReader) (failed error) {
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	for _, r := range readers {
 		var err error
 		for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-			if err = claimFifo(holder{proc.Task(p.PID()), f.first()}, f.Values[0]); !errors.Is(err, unix.EBUSY) {
+			if err = claimFifo(holder{proc.Task(pid), r.FD}, r.Inode); !errors.Is(err, unix.EBUSY) {
 				break
 			}
 		}

@@ -53,10 +53,11 @@ type Engine struct {
 	pages    *pageService
 	groups   map[string]*targetGroup // by image.Process.Set
 
-	shelf, commitShelf, groupShelf *keeper.Shelf // nil before Recover
+	shelf, commitShelf, groupShelf, claimShelf *keeper.Shelf // nil before Recover
 
 	interrupted []*interrupted  // from Recover until they are resumed
 	commits     []*storedCommit // likewise
+	claims      []*fifoClaims   // likewise
 	pending     map[*pending]bool
 
 	host      func() (*image.Host, error) // examines this machine once

@@ -72,17 +72,6 @@ func (t *target) createPtys(ptys []*image.Pty) (map[int32]image.ControllingPty, 
 	return t.group.commons.CreatePtys(ptys, own.root)
 }
 
-// claimFifos follows the commit of a member of a job.
-func (t *target) claimFifos() {
-	if t.dump == nil {
-		return
-	}
-	if err := t.dump.ClaimFifos(t.engine.ctx); err != nil {
-		t.engine.log.Warn("other nodes cannot write to a FIFO of a migrated job until it opens that again",
-			"op", "migrate", "pid", t.pid, "err", err)
-	}
-}
-
 // stopAgain makes the copy of a stopped process stop before it runs. A SIGCONT that follows it cancels that.
 func stopAgain(dump *image.Process) {
 	if dump.Stopped {

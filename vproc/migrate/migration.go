@@ -94,6 +94,7 @@ func (g group) migrateFrozen(eng *Engine) (err error) {
 	for _, m := range g {
 		if m.record != nil {
 			eng.checkStored(m.files.Store())
+			m.storeFifoHolds(eng)
 		}
 		defer m.holdMemory(m.p)()
 	}
@@ -247,6 +248,7 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 		return err
 	}
 	stopAgain(r.Process)
+	t.claims = t.engine.storeClaims(r.Process)
 	t.reportReady()
 	r.Account().Book(p.PID)
 	if err := t.awaitDecision(); err != nil {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -36,9 +37,10 @@ type storedMigration struct {
 // interrupted is a migration of the previous rexecd.
 type interrupted struct {
 	storedMigration
-	record *keeper.Record
-	files  []*os.File // see storedTarget
-	done   func()     // see addPending
+	record   *keeper.Record
+	files    []*os.File    // see storedTarget and storeFifoHolds
+	done     func()        // see addPending
+	finished chan struct{} // closed by finish
 }
 
 // store saves a part of a migration, and reports whether the next rexecd will find it.
@@ -56,7 +58,7 @@ func storeJSON(r *keeper.Record, v any, fds []int) error {
 }
 
 // descriptors is like os.File.Fd for each file, but leaves its blocking mode unchanged.
-func descriptors(files ...*os.File) []int {
+func descriptors[F syscall.Conn](files ...F) []int {
 	fds := slices.Repeat([]int{-1}, len(files))
 	for i, f := range files {
 		_ = sys.Control(f, func(fd int) error { fds[i] = fd; return nil })
@@ -77,7 +79,7 @@ func (eng *Engine) checkStored(err error) bool {
 func (eng *Engine) Recover(keep *keeper.Client) (resume func(), err error) {
 	sockets, lost := eng.steering.Recover(keep)
 	eng.shelf, err = keep.Records(storeName, func(r *keeper.Record, data []byte, files []*os.File) {
-		m := &interrupted{record: r, files: files, done: func() {}}
+		m := &interrupted{record: r, files: files, done: func() {}, finished: make(chan struct{})}
 		if err := json.Unmarshal(data, &m.storedMigration); err != nil {
 			lost = errors.Join(lost, err)
 			m.finish()
@@ -85,8 +87,8 @@ func (eng *Engine) Recover(keep *keeper.Client) (resume func(), err error) {
 		}
 		eng.interrupted = append(eng.interrupted, m)
 	})
-	err = errors.Join(err, lost, eng.recoverCommits(keep), eng.recoverGroups(keep), eng.steering.ReportLostGuests(),
-		eng.pages.Recover(keep))
+	err = errors.Join(err, lost, eng.recoverCommits(keep), eng.recoverGroups(keep), eng.recoverClaims(keep),
+		eng.steering.ReportLostGuests(), eng.pages.Recover(keep))
 	return func() { eng.resume(sockets) }, err
 }
 
@@ -117,7 +119,7 @@ func (m *interrupted) position() int {
 func (eng *Engine) resume(sockets steer.Interrupted) {
 	var commits sync.WaitGroup
 	var tasks []func() // they start when all groups are complete
-	sources := map[int32]*interrupted{}
+	sources, targets := map[int32]*interrupted{}, map[int32]*interrupted{}
 	slices.SortFunc(eng.interrupted, func(a, b *interrupted) int { return a.position() - b.position() })
 	for _, m := range eng.interrupted {
 		if pid := m.Process.Caller; m.Target == nil {
@@ -126,6 +128,7 @@ func (eng *Engine) resume(sockets steer.Interrupted) {
 			sources[pid], m.done = m, eng.addPending(pid, func() {})
 			tasks = append(tasks, func() { commits.Wait(); eng.finishSource(m, departure) })
 		} else {
+			targets[pid] = m
 			key := arrivalKey(m.Target.Query)
 			t := eng.recoverTarget(m, sockets.Arrivals[key])
 			delete(sockets.Arrivals, key)
@@ -136,13 +139,16 @@ func (eng *Engine) resume(sockets steer.Interrupted) {
 	for _, c := range eng.commits {
 		commits.Go(func() { eng.finishCommit(c, sources) })
 	}
+	for _, c := range eng.claims {
+		tasks = append(tasks, func() { eng.claimLater(c, targets[c.PID]) })
+	}
 	if len(sources) > 0 { // an aborted job may have sealed its files of /dev/shm
 		tasks = append(tasks, func() { commits.Wait(); image.EndShmMove(eng.ctx, "", false) })
 	}
 	for _, task := range append(tasks, commits.Wait) {
 		eng.c.Tasks.Go(task)
 	}
-	eng.interrupted, eng.commits = nil, nil
+	eng.interrupted, eng.commits, eng.claims = nil, nil, nil
 	for _, d := range sockets.Departures {
 		d.End(false)
 	}
@@ -155,6 +161,7 @@ func (m *interrupted) finish() {
 	m.record.Drop()
 	stdio.CloseAll(m.files...)
 	m.done()
+	close(m.finished)
 }
 
 // kill kills the process, unless it has exited.
@@ -211,6 +218,13 @@ func (m *source) park(eng *Engine) error {
 
 func (m *source) stored() *storedMigration {
 	return &storedMigration{Process: protocol.Session{Caller: int32(m.PID), Inode: m.Inode}, Parked: m.p.State()}
+}
+
+// storeFifoHolds makes the holds on the FIFOs of a process last until the next rexecd has finished its migration.
+func (m *source) storeFifoHolds(eng *Engine) {
+	if holds := m.snapshot.FifoHolds(); len(holds) > 0 && !eng.store(m.record, m.stored(), descriptors(holds...)...) {
+		eng.store(m.record, m.stored()) // the failure has emptied the record
+	}
 }
 
 // notePrecopy must precede image.Snapshot.Precopy.

@@ -41,6 +41,7 @@ type target struct {
 	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
+	claims         *fifoClaims    // nil if the process reads no FIFO
 
 	postcopyLikely bool        // see flagPostcopy
 	releaseKit     func()      // see postcopy.Service.PreparePull; may be nil
@@ -128,6 +129,7 @@ func (t *target) serve(home id.Node, req *protocol.Request, outline *image.Proce
 		t.cmd.Discard()
 		t.End(false)
 		t.record.Drop()
+		t.claims.drop()
 		if done(); outline != nil && (!t.created || errors.Is(err, errRestart)) {
 			return true
 		}
@@ -140,7 +142,7 @@ func (t *target) serve(home id.Node, req *protocol.Request, outline *image.Proce
 	}
 	done()
 	_, _ = t.stream.Write(protocol.Frame(frameRunning))
-	t.claimFifos()
+	eng.claim(t.claims)
 	t.cmd.Serve(t.listening.Wait)
 	return false
 }
