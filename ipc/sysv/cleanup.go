@@ -20,7 +20,8 @@ import (
 
 // awaitCleanup serves api.MethodAwaitCleanup.
 func (s *Service) awaitCleanup(ctx context.Context, of api.Undo) (none struct{}, err error) {
-	if slices.Contains(s.watched.inherited, fmt.Sprint(api.SysVWatched, of.PID)) && exited(of.PID) {
+	if slices.Contains(s.watched.inherited, fmt.Sprint(api.SysVWatched, of.PID)) && exited(of.PID) &&
+		!returning(of.PID) {
 		err = s.awaitUndone(ctx, of.PID)
 	}
 	for _, r := range s.watched.flushLate(func(r *remains) bool { return r.pid == of.PID }) {

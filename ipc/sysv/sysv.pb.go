@@ -236,6 +236,7 @@ type Process struct {
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
 	Ended         bool                   `protobuf:"varint,2,opt,name=ended,proto3" json:"ended,omitempty"`
 	Itself        bool                   `protobuf:"varint,3,opt,name=itself,proto3" json:"itself,omitempty"` // a surrogate or a stand-in with its PID does not count
+	Unsure        bool                   `protobuf:"varint,4,opt,name=unsure,proto3" json:"unsure,omitempty"` // with ended: its origin is shutting down, and may have ended only its surrogate
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,6 +288,13 @@ func (x *Process) GetEnded() bool {
 func (x *Process) GetItself() bool {
 	if x != nil {
 		return x.Itself
+	}
+	return false
+}
+
+func (x *Process) GetUnsure() bool {
+	if x != nil {
+		return x.Unsure
 	}
 	return false
 }
@@ -359,11 +367,12 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x12R\x05value\x12\x10\n" +
 	"\x03out\x18\x03 \x01(\fR\x03out\x12\x18\n" +
 	"\arefused\x18\x04 \x01(\bR\arefused\x12\x14\n" +
-	"\x05moved\x18< \x01(\bR\x05moved\"I\n" +
+	"\x05moved\x18< \x01(\bR\x05moved\"a\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +
-	"\x06itself\x18\x03 \x01(\bR\x06itself\"\x1b\n" +
+	"\x06itself\x18\x03 \x01(\bR\x06itself\x12\x16\n" +
+	"\x06unsure\x18\x04 \x01(\bR\x06unsure\"\x1b\n" +
 	"\x05Calls\x12\x12\n" +
 	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\xbd\x03\n" +
 	"\x04SysV\x121\n" +

@@ -241,42 +241,60 @@ func (u *undo) begin(f func()) bool {
 	return true
 }
 
-// follow waits for the end of a process, and undoes what it has left. A process outlives its origin if it runs
-// elsewhere, and its surrogate for a moment.
+// follow waits for the end of a process, and undoes what it has left.
 func (u *undo) follow(p *process) {
-	key, life := p.key, u.host.Life(p.key.origin)
 	watched := sync.OnceFunc(func() { close(p.watched) })
+	for range retry.Until(u.ctx, time.Millisecond, 100*time.Millisecond) {
+		if u.followFromOrigin(p, watched) {
+			return
+		}
+		now, _ := u.host.Session(p.key.origin)
+		p.deputy.assign(p.key, now) // the process has just been alive, so its origin has not reused the PID
+	}
+}
+
+// followFromOrigin is one round of follow. A process outlives its surrogate for a moment. It may also outlive its
+// origin, and then migrate; the result is false if it may have. watched is called after the first answer.
+func (u *undo) followFromOrigin(p *process, watched func()) (ended bool) {
+	key, life := p.key, u.host.Life(p.key.origin)
 	heard := func(e watchEvent) {
 		if watched(); e == watchAlive {
 			u.unchecked.remove(p)
 		}
 	}
-	now, _ := u.host.Session(key.origin)
-	orphan := now != p.deputy.session()
-	finish := func(bool) {
-		nodes := []id.Node{id.Node(p.node.Load())}
-		if nodes[0] == 0 || orphan || life.Err() != nil {
+	finish := func(hadSurrogate bool) {
+		nodes, adopted := []id.Node{id.Node(p.node.Load())}, !hadSurrogate || life.Err() != nil
+		if nodes[0] == 0 || adopted {
 			nodes, _ = u.host.Members()
 		}
+		if adopted { // one pass can miss a process that migrates
+			nodes = slices.Repeat(nodes, 2)
+		}
 		for _, n := range nodes {
+			alive := false
 			if n != key.origin {
-				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, heard, func(bool) {})
+				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, heard, func(seen bool) { alive = seen })
+			}
+			if alive && adopted {
+				return
 			}
 		}
 		if watched(); u.ctx.Err() == nil && u.takeLastTurn(p) { // else the next iod takes over
 			u.apply(p)
 			u.unchecked.remove(p)
 		}
+		ended = true
 	}
-	if orphan { // its origin may have reused the PID
+	if now, _ := u.host.Session(key.origin); now != p.deputy.session() { // its origin may have reused the PID
 		finish(false)
-		return
+		return ended
 	}
 	u.awaitEnd(key.origin, &Process{Pid: key.pid}, func(e watchEvent) {
 		if heard(e); e == watchBroken {
 			u.unchecked.add(p)
 		}
 	}, finish)
+	return ended
 }
 
 // apply applies the adjustments of a process that has ended, and forgets it. The caller has its turn.
@@ -301,9 +319,9 @@ const (
 	watchBroken            // the stream has failed, and will be opened again
 )
 
-// awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and has said
-// so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush. It calls
-// heard after each answer or failure.
+// awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and is sure
+// of its end there. Until that returns, it holds back the calls of that node's programs for a moment; see
+// watched.flush. It calls heard after each answer or failure.
 func (u *undo) awaitEnd(n id.Node, p *Process, heard func(watchEvent), then func(seen bool)) {
 	var once sync.Once
 	defer once.Do(func() { then(false) })
@@ -319,7 +337,7 @@ func (u *undo) awaitEnd(n id.Node, p *Process, heard func(watchEvent), then func
 			}
 			if is.GetEnded() {
 				heard(watchEnded)
-				once.Do(func() { then(seen) })
+				once.Do(func() { then(seen && !is.GetUnsure()) })
 				cancel()
 			} else {
 				heard(watchAlive)

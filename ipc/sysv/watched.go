@@ -16,7 +16,10 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 const (
@@ -57,31 +60,57 @@ func (w *watched) open() (err error) {
 
 // watch serves the method Watch. The caller hangs up when it has undone all.
 func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) error) error {
-	fd, err := unix.PidfdOpen(int(p.GetPid()), unix.PIDFD_NONBLOCK)
+	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
+		if err := w.watchTask(ctx, p, send); !errors.Is(err, errReturning) {
+			return err
+		} else if err := send(&Process{}); err != nil {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+var errReturning = errors.New("the process is returning to this node")
+
+// returning reports whether a process is alive although its PID may be free; see api.SysVReturning.
+func returning(pid int32) bool { return unix.Access(fmt.Sprint(api.SysVReturning, pid), unix.F_OK) == nil }
+
+// watchTask is watch for the task that has the PID now. It returns errReturning if another task will succeed that.
+func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process) error) error {
+	pid := p.GetPid()
+	wasReturning := returning(pid)
+	fd, err := unix.PidfdOpen(int(pid), unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // or it is a thread
+		if wasReturning || returning(pid) {
+			return errReturning
+		}
 		return send(&Process{Ended: true})
 	} else if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	pidfd := os.NewFile(uintptr(fd), "pidfd")
 	defer func() { _ = pidfd.Close() }()
-	if p.GetItself() && standsIn(p.GetPid()) {
+	if p.GetItself() && standsIn(pid) {
 		return send(&Process{Ended: true})
 	}
-	defer w.add(p.GetPid(), fd, ics.Caller(ctx).Node, nil)()
+	defer w.add(pid, fd, ics.Caller(ctx).Node, nil)()
 	raw, err := pidfd.SyscallConn()
 	if err != nil {
 		return err
 	}
-	if err := send(&Process{}); err != nil {
-		return err
+	ended := func(uintptr) bool { return sys.Events(fd, unix.POLLIN) != 0 }
+	if !ended(0) {
+		if err := send(&Process{}); err != nil {
+			return err
+		}
 	}
 	defer context.AfterFunc(ctx, func() { _ = pidfd.SetReadDeadline(time.Unix(1, 0)) })()
-	if err := raw.Read(func(uintptr) bool {
-		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
-		return n > 0
-	}); err != nil {
+	if err := raw.Read(ended); err != nil {
 		return err
+	} else if returning(pid) {
+		return errReturning
+	} else if !p.GetItself() && unix.Access(keeper.EndMark, unix.F_OK) == nil {
+		return send(&Process{Ended: true, Unsure: true})
 	}
 	if err = send(&Process{Ended: true}); err == nil {
 		<-ctx.Done()

@@ -103,6 +103,28 @@ on 2 'print(shmget(77, 9, CREAT) == told("shm")); new = shmget(0, 9, 0o600); shm
 	c.WaitMatch(1, "awk 'NR > 1 { print $1 }' /proc/sysvipc/shm", "^80\n$")
 }
 
+// TestJobKeepsSemaphore: a SEM_UNDO adjustment lasts exactly as long as its process, when the job returns home, also
+// after a reboot of that node, and when it migrates while that node is down.
+func TestJobKeepsSemaphore(t *testing.T) {
+	t.Parallel()
+	c := startSysV(t)
+	const functions = `value() { on 1 'print(semctl(told("sem"), 0, GETVAL))'; }
+move() { for n; do quietly migrate -j $n $(cat pid); value; done; }
+`
+	expect := func(script, want string) { t.Helper(); c.Expect(nil, sysvPrelude+functions+script, want) }
+	expect(`on 1 'tell("sem", semget(0, 1, 0o600))'
+start 'op(told("sem"), 0, 1, UNDO); tell("pid", os.getpid())' 'while not os.path.exists("go"): time.sleep(0.05)'
+await pid; move 3 2 1 2 3`, "^(1\n){5}$")
+	c.Reboot(2)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	expect("move 2 3", "^1\n1\n$")
+	c.Script(1, "clusternode_shutdown -h -N 2")
+	c.WaitOff(2)
+	c.WaitState(1, 2, api.Down)
+	expect("move 1 3 1 3; echo >go", "^(1\n){4}$")
+	c.WaitMatch(1, sysvPrelude+functions+"value", "^0\n$")
+}
+
 // TestDrainSysV: objects move while they are in use, or stay and are named.
 func TestDrainSysV(t *testing.T) {
 	t.Parallel()

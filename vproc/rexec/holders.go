@@ -7,11 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
@@ -65,6 +68,22 @@ func (ht *holderTable) recover(found map[int32]*intermediate) {
 			ht.nodeLink.setHeld(pid, host)
 		}
 	})
+	marks, _ := filepath.Glob(api.SysVReturning + "*") // the pattern is valid
+	for _, mark := range marks {
+		if pid, err := strconv.ParseInt(strings.TrimPrefix(mark, api.SysVReturning), 10, 32); err == nil {
+			ht.held[int32(pid)] = sys.Boottime() // the next update creates its holder or removes the mark
+		}
+	}
+}
+
+// returningMark is the file that tells iod not to take the end of a holder for that of its process.
+func returningMark(pid int32) string { return fmt.Sprint(api.SysVReturning, pid) }
+
+// release forgets a process that has exited, or that runs on this node again.
+func (ht *holderTable) release(pid int32) {
+	_ = os.Remove(returningMark(pid)) // it rarely exists
+	delete(ht.held, pid)
+	ht.nodeLink.setHeld(pid, 0)
 }
 
 // replace turns a frozen process that is leaving for a host into its holder. migrated has the siginfo_t of the pending
@@ -122,9 +141,9 @@ func (ht *holderTable) releaseUnused(h *adoption.Holds) {
 		if !known {
 			status = unix.WaitStatus(unix.SIGKILL)
 		}
+		_ = os.Remove(returningMark(pid)) // before the holder ends
 		ht.end(pid, status)
-		delete(ht.held, pid)
-		ht.nodeLink.setHeld(pid, 0)
+		ht.release(pid)
 	}
 	for pid := range ht.reserved {
 		_, used := slices.BinarySearch(h.Others, id.PID(pid))
@@ -169,6 +188,7 @@ func (ht *holderTable) hold(pid int32, p adoption.Process, began time.Duration) 
 			return err
 		}
 	}
+	_ = os.Remove(returningMark(pid)) // it rarely exists
 	ht.held[pid] = since
 	ht.nodeLink.setHeld(pid, p.Node)
 	ht.mirrorState(pid, p.State)
@@ -229,6 +249,13 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 			return nil, err
 		} else if err != nil { // the session stays in use, so the holders in it may stay too
 			former = nil
+		}
+	}
+	for _, pid := range slices.Concat(former, ids) {
+		if _, alive := ht.held[pid]; alive {
+			if err := os.WriteFile(returningMark(pid), nil, 0o600); err != nil {
+				return nil, err
+			}
 		}
 	}
 	for _, pid := range former {
@@ -295,6 +322,5 @@ func (ht *holderTable) checkUnused(ids []int32) error {
 func (ht *holderTable) returned(pid int32) {
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
-	delete(ht.held, pid)
-	ht.nodeLink.setHeld(pid, 0)
+	ht.release(pid)
 }
