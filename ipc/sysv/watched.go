@@ -73,7 +73,9 @@ func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) err
 var errReturning = errors.New("the process is returning to this node")
 
 // returning reports whether a process is alive although its PID may be free; see api.SysVReturning.
-func returning(pid int32) bool { return unix.Access(fmt.Sprint(api.SysVReturning, pid), unix.F_OK) == nil }
+func returning(pid int32) bool {
+	return unix.Access(fmt.Sprint(api.SysVReturning, pid), unix.F_OK) == nil
+}
 
 // watchTask is watch for the task that has the PID now. It returns errReturning if another task will succeed that.
 func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process) error) error {

@@ -49,12 +49,27 @@ setsid -f /usr/bin/python3 jobunix.py /run/sockets </dev/null >/dev/null 2>&1; c
 // meanwhile must arrive once.
 func TestFifoSurvivesDaemons(t *testing.T) {
 	t.Parallel()
+	runCrashes(t, startCFSWith(t, "crashpoints.py", "fifocrashes.py"), "crashpoints.py", "fifocrashes.py crash", "")
+}
+
+// TestJobSurvivesDaemons kills rexecd or iod while a job with the state of jobstate.py leaves its home, migrates again
+// and returns. The job must keep all of it.
+func TestJobSurvivesDaemons(t *testing.T) {
+	testkit.Rotate(t)
+	t.Parallel()
+	c := startCFSWith(t, "crashpoints.py", "jobcrashes.py", "jobstate.py")
+	c.Script(2, "cd /srv; mkfifo dialog; setsid -f /usr/bin/python3 jobstate.py </dev/null >log 2>&1; cat dialog >pid")
+	runCrashes(t, c, "crashpoints.py", "jobcrashes.py", "")
+}
+
+// startCFSWith starts three nodes with a root on CFS, and installs files in /srv.
+func startCFSWith(t *testing.T, files ...string) *harness.Cluster {
 	c := harness.StartCFS(t, 3)
 	for _, n := range harness.FirstNodes(3) {
 		c.WaitOutput(n, "findmnt -no FSTYPE /", api.KindCFS)
 	}
-	c.Install("crashpoints.py", "fifocrashes.py")
-	runCrashes(t, c, "crashpoints.py", "fifocrashes.py crash", "")
+	c.Install(files...)
+	return c
 }
 
 // runCrashes starts a killer on each of three nodes, and runs a driver with a seed, a number of random crashes and

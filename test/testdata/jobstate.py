@@ -1,10 +1,11 @@
 """Sets up some state, and writes its PID to the FIFO /srv/dialog. After each SIGUSR1 it writes the failed checks."""
-import ctypes, fcntl, os, select, signal, socket, stat, threading, time, tty
+import ctypes, fcntl, itertools, mmap, os, select, signal, socket, stat, threading, time, tty
 
 libc = ctypes.CDLL(None, use_errno=True)
 SYS_GET_ROBUST_LIST, SYS_KCMP, KCMP_FS = 274, 312, 3
 SYS_IO_SETUP, SYS_IO_GETEVENTS, SYS_IO_SUBMIT, IOCB_CMD_POLL = 206, 208, 209, 5
 TIOCGPTPEER = 0x5441
+SEM_UNDO, GETVAL = 0x1000, 12
 checks = []
 
 
@@ -177,6 +178,83 @@ def aio_context():
     submit = lambda: libc.syscall(SYS_IO_SUBMIT, context, 1, ctypes.byref(ctypes.pointer(iocb))) == 1
     assert submit()
     return lambda: libc.syscall(SYS_IO_GETEVENTS, context, 0, 1, event, None) == 1 and event[0] == 4711 and submit()
+
+
+def in_child(check):
+    """Returns a function that runs a check in a child that is created now."""
+    ask, asked = socket.socketpair()
+
+    def serve():
+        while asked.recv(1):
+            asked.send(b"y" if check() else b"n")
+
+    child(serve)
+    return lambda: ask.send(b".") and ask.recv(1) == b"y"
+
+
+def counter(memory):
+    """Checks that a child sees each change of some memory."""
+    copy, count = mmap.mmap(-1, 1), itertools.count(1)
+    equal = in_child(lambda: memory[0] == copy[0])
+
+    def check():
+        kept = memory[0] == copy[0]
+        memory[0] = copy[0] = next(count) % 256
+        return kept and equal()
+
+    return check
+
+
+@checks.append
+def named_memory():
+    fd = os.open("/dev/shm/jobstate", os.O_RDWR | os.O_CREAT)
+    os.ftruncate(fd, 1)
+    memory = mmap.mmap(fd, 1)
+    check = counter(memory)
+    return lambda: check() and open("/dev/shm/jobstate", "rb").read() == memory[:]
+
+
+@checks.append
+def segment():
+    libc.shmat.restype = ctypes.POINTER(ctypes.c_ubyte)
+    return counter(libc.shmat(libc.shmget(0, 1, 0o600), None, 0))
+
+
+@checks.append
+def semaphore():
+    number = libc.semget(0, 1, 0o600)
+    assert libc.semop(number, (ctypes.c_short * 3)(0, 1, SEM_UNDO), 1) == 0
+    return lambda: libc.semctl(number, 0, GETVAL) == 1
+
+
+@checks.append
+def locks():
+    def is_locked(lock):
+        with open(lock.__name__, "w") as file:
+            return fails(lock, file, fcntl.LOCK_EX | fcntl.LOCK_NB) is BlockingIOError
+
+    check = in_child(lambda: is_locked(fcntl.flock) and is_locked(fcntl.lockf))
+    for lock in fcntl.flock, fcntl.lockf:
+        lock(os.open(lock.__name__, os.O_WRONLY | os.O_CREAT), fcntl.LOCK_EX)
+    return check
+
+
+@checks.append
+def shared_offset():
+    fd, count = os.open("offset", os.O_WRONLY | os.O_CREAT), itertools.count(2, 2)
+    write = in_child(lambda: os.write(fd, b"x"))
+    return lambda: write() and os.write(fd, b"y") and os.stat("offset").st_size == next(count)
+
+
+@checks.append
+def loopback_listener():
+    listener = socket.create_server(("127.0.0.1", 0))
+
+    def check():
+        with socket.create_connection(listener.getsockname()) as client, listener.accept()[0] as server:
+            return client.send(b"x") and server.recv(1) == b"x"
+
+    return check
 
 
 def report(*words):

@@ -70,13 +70,20 @@ func (ht *holderTable) recover(found map[int32]*intermediate) {
 	})
 	marks, _ := filepath.Glob(api.SysVReturning + "*") // the pattern is valid
 	for _, mark := range marks {
-		if pid, err := strconv.ParseInt(strings.TrimPrefix(mark, api.SysVReturning), 10, 32); err == nil {
-			ht.held[int32(pid)] = sys.Boottime() // the next update creates its holder or removes the mark
+		pid, err := strconv.ParseInt(strings.TrimPrefix(mark, api.SysVReturning), 10, 32)
+		if err != nil {
+			continue
+		}
+		ht.held[int32(pid)] = sys.Boottime() // the next update creates its holder or removes the mark
+		text, _ := os.ReadFile(mark)         // then that update finds the host
+		if host, err := id.ParseNode(string(text)); err == nil {
+			ht.nodeLink.setHeld(int32(pid), host)
 		}
 	}
 }
 
-// returningMark is the file that tells iod not to take the end of a holder for that of its process.
+// returningMark is the file that tells iod not to take the end of a holder for that of its process. It has the host
+// of the process, for the next rexecd.
 func returningMark(pid int32) string { return fmt.Sprint(api.SysVReturning, pid) }
 
 // release forgets a process that has exited, or that runs on this node again.
@@ -252,8 +259,8 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 		}
 	}
 	for _, pid := range slices.Concat(former, ids) {
-		if _, alive := ht.held[pid]; alive {
-			if err := os.WriteFile(returningMark(pid), nil, 0o600); err != nil {
+		if ht.isHolder(pid) {
+			if err := os.WriteFile(returningMark(pid), []byte(ht.notes().Text(pid)), 0o600); err != nil {
 				return nil, err
 			}
 		}
