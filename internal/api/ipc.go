@@ -32,8 +32,8 @@ const (
 	// Undo, of a PID → nothing. It is needed only if the file SysVWatched, followed by the PID, exists.
 	MethodAwaitCleanup = "ssi.ipc.AwaitCleanup"
 	SysVWatched        = "/run/ssi/sysv.watched."
-	// SysVReturning, followed by a PID of this node, exists from the end of the process's holder until the process or a
-	// new holder has the PID. The process is alive meanwhile.
+	// SysVReturning, followed by a PID of this node, exists from the end of the process's holder until the process or
+	// a new holder has the PID. The process is alive meanwhile.
 	SysVReturning = "/run/ssi/sysv.returning."
 	// SysVUndo, followed by a PID, exists while MethodTakeUndo may return something for that process.
 	SysVUndo = "/run/ssi/sysv.undo."

@@ -9,6 +9,9 @@ import (
 	"ssi/internal/sys"
 )
 
+// PidfdLink is the target of a pidfd's link in /proc/PID/fd.
+const PidfdLink = "anon_inode:[pidfd]"
+
 // File reads a file of /proc/PID; see proc(5).
 func File(pid int, name string) ([]byte, error) {
 	return sys.ReadKernelFile("/proc/" + strconv.Itoa(pid) + "/" + name)

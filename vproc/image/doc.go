@@ -30,6 +30,7 @@
 //	cfs.go          special cases for CFS files
 //	locks.go        locks on CFS files
 //	mappedlocks.go  locks that mappings hold
+//	watchers.go     the pidfds that other processes have for a departing one
 //	fileleases.go   leases of F_SETLEASE
 //	inotify*.go     watches of inotify(7), and their unread events
 //	modes.go        rare settings of threads, restored or refused; also numa.go, pkeys.go and keyrings.go

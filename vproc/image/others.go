@@ -97,6 +97,9 @@ func (s *Snapshot) listDescriptors(in *inspect.Inspector) (map[uint64][]inspect.
 			inodes[f.inode] = true
 		}
 	}
+	if s.taskEnds {
+		inodes[pidfdInode(s.p.PID)] = true
+	}
 	for _, a := range s.areas {
 		if a.has("ms") {
 			inodes[a.inode()] = true

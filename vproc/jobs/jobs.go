@@ -36,6 +36,7 @@ type Process struct {
 
 	Devpts    uint64   // the device of its /dev/pts, which qualifies the numbers of terminals
 	Shares    []string // names for its pipes, connections, terminals, shared memory and shared file offsets
+	Watches   []int32  // the processes for which it has a pidfd of the kernel
 	Masters   []int32  // the terminals whose masters it has open
 	Terminals []int32  // the terminals that it has open
 	Input     string   // the name in Shares of its standard input, if that is a pipe
@@ -74,6 +75,11 @@ func Divide(all []Process, params api.SurveyParams) []api.Job {
 	for _, p := range byPID {
 		if byPID[p.Parent] != nil {
 			sets.join(p.PID, p.Parent)
+		}
+		for _, pid := range p.Watches {
+			if byPID[pid] != nil && byPID[pid].Away == 0 {
+				sets.join(p.PID, pid)
+			}
 		}
 		sets.join(p.PID, session(p.Session))
 		for _, name := range p.Shares {

@@ -68,6 +68,11 @@ func (p *Process) readDescriptor(fd int, addresses []netip.Addr) {
 	case strings.HasPrefix(link, "socket:"):
 		p.Shares = append(p.Shares, link)
 		p.readSocket(fd, addresses)
+	case link == proc.PidfdLink:
+		info, _ := proc.File(p.task, "fdinfo/"+strconv.Itoa(fd))
+		if pid, err := strconv.ParseInt(string(proc.Field(info, "Pid")), 10, 32); err == nil {
+			p.Watches = append(p.Watches, int32(pid))
+		}
 	case link == "/dev/ptmx" || link == "/dev/pts/ptmx":
 		info, _ := proc.File(p.task, "fdinfo/"+strconv.Itoa(fd))
 		p.Masters = append(p.Masters, p.addTerminal(string(proc.Field(info, "tty-index"))))

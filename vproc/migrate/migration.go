@@ -182,7 +182,7 @@ func (m *source) dump(set *image.Set, streams *image.Streams) error {
 		return err
 	}
 	s, err := image.Take(m.p, m.survey, m.Filters, image.Leaving{Streams: streams, Keeper: m.files,
-		Precopy: m.pre.Precopy, Set: set, Job: m.tree, Seekable: m.Levelled})
+		Precopy: m.pre.Precopy, Set: set, Job: m.tree, Seekable: m.Levelled, TaskEnds: m.Guest})
 	if err != nil {
 		return err
 	}

@@ -45,10 +45,11 @@
 // # Pidfds
 //
 // For a remote process, pidfd_open returns the read end of a FIFO under Config.Dir. When the process exits, the daemon
-// writes a byte and closes the write end, so the FIFO polls like a pidfd. All its state is encoded in its name, which
+// writes a byte and closes the write end, so the FIFO polls like a pidfd. Its state is its mtime and its name, which
 // only root can forge, and a lock on its open file description shows whether it is still in use. The daemon keeps no
-// state itself and can therefore restart. The kernel does not recognise the FIFO as a pidfd: waitid, setns,
-// pidfd_getfd and process_madvise reject it, as they would reject an inaccessible process.
+// state itself and can therefore restart. It renames the FIFO when the process migrates (successor.go). The kernel
+// does not recognise the FIFO as a pidfd: waitid, setns, pidfd_getfd and process_madvise reject it, as they would
+// reject an inaccessible process.
 //
 // # Limits
 //
@@ -73,9 +74,10 @@
 //
 // # Goroutines and locks
 //
-// Remote starts one goroutine per node for which a pidfd is open. Close waits for these goroutines and for all calls
-// in progress. Handle waits for its own parallel calls. Remote.mu, turns.mu, answers.mu and files.mu are leaf locks;
-// files.mu is held across system calls on in-memory files. A turn is held while a helper runs.
+// Remote starts one goroutine per node for which a pidfd is open, and that waits for its own lookups. Close waits for
+// these goroutines and for all calls in progress. Handle waits for its own parallel calls. Remote.mu, turns.mu,
+// answers.mu and files.mu are leaf locks; files.mu is held across system calls on in-memory files. A turn is held
+// while a helper runs.
 //
 // The package must never run in a process that has the supervisor's seccomp filter, trust an identity that one node
 // claims for another node's process, execute a call that accesses process memory, or repeat a call whose outcome is

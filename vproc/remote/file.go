@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -110,14 +111,58 @@ func (m *Remote) toFile(ctx context.Context, r *call.Request) call.Outcome {
 	case directory:
 		return m.toDirectory(ctx, r, pid)
 	}
-	if e.ended || !m.up(e.node) {
-		return call.Fail(unix.ESRCH)
+	for range retry.Until(ctx, firstPause, maxPause) {
+		if e == nil || e.ended {
+			return call.Fail(unix.ESRCH)
+		}
+		reply := m.toTarget(ctx, r, e)
+		if reply.Errno != unix.ESRCH {
+			return call.Outcome{Reply: reply}
+		}
+		// The watcher may not have noticed a migration yet, or may have just renamed the file.
+		next, err := m.successor(ctx, *e)
+		if errors.Is(err, os.ErrNotExist) {
+			next, err = m.files.find(r.File), nil
+		}
+		if err == nil {
+			e = next
+		}
 	}
-	reply, to := m.ask(ctx, e.node, ask{file: &e.target, r: r})
-	if to != 0 { // it was there when it was opened
-		return call.Fail(unix.ESRCH)
+	return call.Fail(unix.ETIMEDOUT)
+}
+
+// toTarget executes a call on the task of an entry.
+func (m *Remote) toTarget(ctx context.Context, r *call.Request, e *entry) call.Reply {
+	a := ask{file: &e.target, r: r}
+	if e.node != m.self && !m.up(e.node) {
+		return call.Reply{Errno: unix.ESRCH}
+	} else if e.node == m.self {
+		return m.serveFile(ctx, a)
 	}
-	return call.Outcome{Reply: reply}
+	reply, to := m.ask(ctx, e.node, a)
+	if to != 0 {
+		return call.Reply{Errno: unix.ESRCH}
+	}
+	return reply
+}
+
+// serveFile executes a call on a task of this node. A task that is leaving counts as ended: it would lose a signal.
+func (m *Remote) serveFile(ctx context.Context, a ask) call.Reply {
+	if m.answers.knows(a.r.Origin) {
+		return m.outcome(ctx, a)
+	}
+	release, ok := m.cfg.Transits.Hold(id.PID(a.file.PID))
+	if !ok {
+		return call.Reply{Errno: unix.ESRCH}
+	}
+	defer release()
+	fd, err := m.openTarget(a.file)
+	if errors.Is(err, unix.ESRCH) { // this is not recorded, because the call may come again for the successor
+		return call.Reply{Errno: unix.ESRCH}
+	} else if err == nil {
+		_ = unix.Close(fd)
+	}
+	return m.outcome(ctx, a)
 }
 
 // isQueue reports whether a file stands for a message queue of another node, which needs a high descriptor, too.
@@ -139,7 +184,7 @@ func (f *files) find(file *os.File) *entry {
 	if err != nil || have.Mode()&os.ModeNamedPipe == 0 {
 		return nil
 	}
-	for range 2 { // it may be renamed meanwhile, once: see end
+	for range 2 { // it may be renamed meanwhile; see end and retarget
 		var path string
 		if err := sys.Control(file, func(fd int) (err error) {
 			path, err = os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))

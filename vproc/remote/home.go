@@ -54,7 +54,7 @@ func (m *Remote) ServeCall(ctx context.Context, from id.Node, b []byte) ([]byte,
 		reply, redirect = m.serveProcess(ctx, id.PID(t.ID), a)
 	case !m.mine(a.r, a.file):
 	case t.Kind == call.ByFile:
-		reply = m.outcome(ctx, a)
+		reply = m.serveFile(ctx, a)
 	default:
 		reply = m.serveMany(ctx, a, t)
 	}
@@ -128,7 +128,7 @@ func (m *Remote) outcome(ctx context.Context, a ask) call.Reply {
 	return call.Reply{Errno: e}
 }
 
-// openHere opens a pidfd in order to know the process: the reply holds its target.
+// openHere opens a pidfd in order to know the process: the reply holds its target and its age.
 func (m *Remote) openHere(r *call.Request) call.Reply {
 	fd, err := unix.PidfdOpen(int(r.Int(0)), int(uint32(r.Args[1])))
 	if err != nil {
@@ -140,7 +140,7 @@ func (m *Remote) openHere(r *call.Request) call.Reply {
 		return call.Reply{Errno: sys.Errno(err)}
 	}
 	t := target{PID: r.Int(0), Thread: r.Args[1]&unix.PIDFD_THREAD != 0, Boot: m.boot, Number: number}
-	return call.Reply{Out: t.append(nil)}
+	return call.Reply{Out: appendAge(t.append(nil), int(t.PID))}
 }
 
 // openTarget opens a pidfd of t, if that is still there.

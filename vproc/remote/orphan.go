@@ -85,13 +85,18 @@ func (m *Remote) search(ctx context.Context, pid id.PID) (_ id.Node, unsure bool
 	}
 }
 
+// ownRequest returns a call of this daemon that asks about a process.
+func (m *Remote) ownRequest(nr call.Nr, pid id.PID) *call.Request {
+	return &call.Request{Nr: nr, Args: [6]uint64{uint64(pid)},
+		Caller: call.Caller{Node: m.self, PID: 1, TID: 1}, Origin: call.Origin{Node: m.self}}
+}
+
 // askAll asks the other nodes whether they run a process. redirected reports that one of them has it in transit, and
 // silent that one has not answered.
 func (m *Remote) askAll(ctx context.Context, pid id.PID) (found id.Node, redirected, silent bool) {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
-	question := &call.Request{Nr: call.Getpgid, Args: [6]uint64{uint64(pid)},
-		Caller: call.Caller{Node: m.self, PID: 1, TID: 1}, Origin: call.Origin{Node: m.self}}
+	question := m.ownRequest(call.Getpgid, pid)
 	var mu sync.Mutex
 	var g sync.WaitGroup
 	for _, n := range m.cfg.Peers.Nodes() {

@@ -318,7 +318,7 @@ func TestClose(t *testing.T) {
 	fd := w.m.openHere(w.request(caller(0), call.PidfdOpen, here))
 	waited := make(chan error)
 	go func() {
-		_, err := w.m.ServeWait(t.Context(), 3, fd.Out)
+		_, err := w.m.ServeWait(t.Context(), 3, fd.Out[:targetSize])
 		waited <- err
 	}()
 	testkit.Eventually(t, "the wait", func() bool { return w.m.waits.Taken() == 1 })
@@ -336,7 +336,7 @@ func TestClose(t *testing.T) {
 	if _, err := w.m.ServeCall(t.Context(), 1, ask{r: r}.encode()); !errno.Is(err, errno.Unavailable) {
 		t.Errorf("a call of another node: %v", err)
 	}
-	if _, err := w.m.ServeWait(t.Context(), 3, fd.Out); !errno.Is(err, errno.Unavailable) {
+	if _, err := w.m.ServeWait(t.Context(), 3, fd.Out[:targetSize]); !errno.Is(err, errno.Unavailable) {
 		t.Errorf("a wait: %v", err)
 	}
 	w.open()

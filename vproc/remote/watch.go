@@ -181,23 +181,20 @@ func (f *files) run(n id.Node, w *watcher) {
 		if ctx == nil {
 			return
 		}
-		ended, err := f.m.askWait(ctx, n, entries)
-		up := f.m.up(n)
+		places, err := f.m.askWait(ctx, n, entries)
+		up := n == f.m.self || f.m.up(n)
 		f.mu.Lock()
 		changed := w.dirty
 		w.again()
 		w.again = nil
+		f.mu.Unlock()
+		var ended []*entry
 		for i, e := range entries {
-			if !f.entries[e] || up && !slices.Contains(ended, i) {
-				continue
-			}
-			if err := f.end(e); err != nil {
-				f.log.Error("cannot report the exit of a process", "op", "remote", "err", err)
-				f.forget(e)
+			if !up || slices.Contains(places, i) {
+				ended = append(ended, e)
 			}
 		}
-		f.mu.Unlock()
-		if err != nil && up && !changed {
+		if !f.settle(ended) || err != nil && up && !changed {
 			_ = retry.Pause(f.ctx, watchPause)
 		}
 	}
@@ -228,6 +225,9 @@ func (m *Remote) askWait(ctx context.Context, n id.Node, entries []*entry) ([]in
 	ts := make([]target, len(entries))
 	for i, e := range entries {
 		ts[i] = e.target
+	}
+	if n == m.self { // the process has migrated here
+		return m.waitFor(ctx, ts)
 	}
 	var answer wrapperspb.BytesValue
 	if err := m.cfg.Peers.Call(ctx, n, methodWait,

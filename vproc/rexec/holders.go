@@ -258,6 +258,10 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 			former = nil
 		}
 	}
+	holders := slices.DeleteFunc(slices.Clone(ids), func(pid int32) bool { return !ht.isHolder(pid) })
+	if err := image.CheckUnwatched(slices.Compact(slices.Sorted(slices.Values(holders)))); err != nil {
+		return nil, err
+	}
 	for _, pid := range slices.Concat(former, ids) {
 		if ht.isHolder(pid) {
 			if err := os.WriteFile(returningMark(pid), []byte(ht.notes().Text(pid)), 0o600); err != nil {
