@@ -49,6 +49,7 @@ ipc/names                                            # which node has a name
 ipc/relay/journal                                    # the state of a link that outlives its daemon
 ipc/relay                                            # joins sockets and pipes of two nodes
 ipc/bound ipc/fifo                                   # unix sockets with a path; fifos
+vproc/usage                                          # CPU time that the kernel has not counted; start times
 ipc/sysv                                             # keys, semaphores and message queues of System V
 ipc/mqueue ipc/shared                                # POSIX message queues; sockets whose names are a node's own
 ipc                                                  # what all nodes have of it
@@ -60,7 +61,7 @@ lvs/table                                            # which servers serve which
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
 lvs                                                  # the director of the virtual addresses
 vproc/place vproc/socket vproc/uring vproc/served vproc/postcopy   # where processes live; the state of a socket; of an io_uring; a file of another node; memory that comes later
-vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
+vproc/loadlist vproc/balance                         # the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
 vproc/trampoline                                     # the first program of a remote command

@@ -235,8 +235,9 @@ type Process struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
 	Ended         bool                   `protobuf:"varint,2,opt,name=ended,proto3" json:"ended,omitempty"`
-	Itself        bool                   `protobuf:"varint,3,opt,name=itself,proto3" json:"itself,omitempty"` // a surrogate or a stand-in with its PID does not count
-	Unsure        bool                   `protobuf:"varint,4,opt,name=unsure,proto3" json:"unsure,omitempty"` // with ended: its origin is shutting down, and may have ended only its surrogate
+	Itself        bool                   `protobuf:"varint,3,opt,name=itself,proto3" json:"itself,omitempty"`               // a surrogate or a stand-in with its PID does not count
+	Unsure        bool                   `protobuf:"varint,4,opt,name=unsure,proto3" json:"unsure,omitempty"`               // with ended: its origin is shutting down, and may have ended only its surrogate
+	MinAge        int64                  `protobuf:"varint,5,opt,name=min_age,json=minAge,proto3" json:"min_age,omitempty"` // in nanoseconds; a younger process has only reused the PID
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,6 +298,13 @@ func (x *Process) GetUnsure() bool {
 		return x.Unsure
 	}
 	return false
+}
+
+func (x *Process) GetMinAge() int64 {
+	if x != nil {
+		return x.MinAge
+	}
+	return 0
 }
 
 type Calls struct {
@@ -367,12 +375,13 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x12R\x05value\x12\x10\n" +
 	"\x03out\x18\x03 \x01(\fR\x03out\x12\x18\n" +
 	"\arefused\x18\x04 \x01(\bR\arefused\x12\x14\n" +
-	"\x05moved\x18< \x01(\bR\x05moved\"a\n" +
+	"\x05moved\x18< \x01(\bR\x05moved\"z\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +
 	"\x06itself\x18\x03 \x01(\bR\x06itself\x12\x16\n" +
-	"\x06unsure\x18\x04 \x01(\bR\x06unsure\"\x1b\n" +
+	"\x06unsure\x18\x04 \x01(\bR\x06unsure\x12\x17\n" +
+	"\amin_age\x18\x05 \x01(\x03R\x06minAge\"\x1b\n" +
 	"\x05Calls\x12\x12\n" +
 	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\xbd\x03\n" +
 	"\x04SysV\x121\n" +

@@ -285,11 +285,16 @@ func (u *undo) followFromOrigin(p *process, watched func()) (ended bool) {
 		}
 		ended = true
 	}
+	watch := &Process{Pid: key.pid}
 	if now, _ := u.host.Session(key.origin); now != p.deputy.session() { // its origin may have reused the PID
-		finish(false)
-		return ended
+		marker, err := os.Stat(key.marker())
+		if err != nil {
+			finish(false)
+			return ended
+		}
+		watch.MinAge = int64(time.Since(marker.ModTime()))
 	}
-	u.awaitEnd(key.origin, &Process{Pid: key.pid}, func(e watchEvent) {
+	u.awaitEnd(key.origin, watch, func(e watchEvent) {
 		if heard(e); e == watchBroken {
 			u.unchecked.add(p)
 		}

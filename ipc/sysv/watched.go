@@ -20,6 +20,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -92,7 +93,7 @@ func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process)
 	}
 	pidfd := os.NewFile(uintptr(fd), "pidfd")
 	defer func() { _ = pidfd.Close() }()
-	if p.GetItself() && standsIn(pid) {
+	if p.GetItself() && standsIn(pid) || p.GetMinAge() > 0 && isYounger(pid, time.Duration(p.GetMinAge())) {
 		return send(&Process{Ended: true})
 	}
 	defer w.add(pid, fd, ics.Caller(ctx).Node, nil)()
@@ -118,6 +119,12 @@ func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process)
 		<-ctx.Done()
 	}
 	return err
+}
+
+// isYounger reports whether a process has certainly started within the last d.
+func isYounger(pid int32, d time.Duration) bool {
+	age, err := usage.Age(int(pid))
+	return err == nil && age+usage.AgeError < d
 }
 
 // standsIn reports whether what has a PID here stands for a process elsewhere.

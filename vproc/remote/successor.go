@@ -12,27 +12,22 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/id"
-	"ssi/internal/sys"
 	"ssi/vproc/usage"
 )
 
 // The target of a pidfd is a task of one kernel, and ends when its process migrates. The task that has the PID next is
 // its successor if that process is older than the pidfd. A process that has reused the PID is younger.
 
-const (
-	// ageError is how much a migration may have reduced the age of a process, because the nodes' clocks differ.
-	ageError = time.Second
-	// maxLookups is the number of successors that one watcher looks for at a time.
-	maxLookups = 16
-)
+// maxLookups is the number of successors that one watcher looks for at a time.
+const maxLookups = 16
 
 // appendAge appends the age of a local process to the reply of pidfd_open(2). Release e6d5524d sends none.
 func appendAge(b []byte, pid int) []byte {
-	started, err := usage.Started(pid)
+	age, err := usage.Age(pid)
 	if err != nil {
 		return b
 	}
-	return binary.AppendVarint(b, int64(sys.Boottime()-time.Duration(started)*usage.Tick))
+	return binary.AppendVarint(b, int64(age))
 }
 
 // successor returns e for the task that now has its process, which may be the same or a zombie. It returns nil if the
@@ -59,7 +54,7 @@ func (m *Remote) successor(ctx context.Context, e entry) (*entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	if age, n := binary.Varint(reply.Out[targetSize:]); n <= 0 || time.Duration(age)+ageError < opened {
+	if age, n := binary.Varint(reply.Out[targetSize:]); n <= 0 || time.Duration(age)+usage.AgeError < opened {
 		return nil, nil
 	}
 	e.target, e.node = t, at

@@ -38,6 +38,15 @@ func Started(pid int) (int64, error) {
 	return stat[statStart] - int64(more.Age/Tick), err
 }
 
+// AgeError is how much a migration may reduce the Age of a process, because the nodes' clocks differ.
+const AgeError = time.Second
+
+// Age returns the time since a process first started on any node.
+func Age(pid int) (time.Duration, error) {
+	started, err := Started(pid)
+	return sys.Boottime() - time.Duration(started)*Tick, err
+}
+
 // SetStarted makes started the result of Started for a new process, which has replaced one of another node.
 func SetStarted(pid int, started int64) error {
 	stat, err := statOf(pid)
