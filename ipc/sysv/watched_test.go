@@ -29,3 +29,14 @@ func TestFlushForSlowNode(t *testing.T) {
 		testkit.Must(t, w.flushFor(t.Context(), 2))
 	})
 }
+
+// A process that is younger than the adjustments has only reused the PID.
+func TestWatchOfReusedPID(t *testing.T) {
+	var w watched
+	var answers []*Process
+	old := &Process{Pid: int32(unix.Getpid()), MinAge: int64(24 * time.Hour)}
+	testkit.Must(t, w.watch(t.Context(), old, func(p *Process) error { answers = append(answers, p); return nil }))
+	if len(answers) != 1 || !answers[0].GetEnded() {
+		t.Errorf("answers %v, want only the end", answers)
+	}
+}
