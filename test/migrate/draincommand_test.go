@@ -45,7 +45,7 @@ func TestDryRunsMatchRealOnes(t *testing.T) {
 	c.Script(1, "ssi drain 2")
 	c.Expect(nil, "ssi undrain -n 2; clusternode_getstate 2",
 		"^Job .* could move from node 1 to node 2.*\nSHUTDOWN\n$")
-	c.ExpectStatus(nil, "migrate --dry-run -j 2 $(pgrep -xf 'sleep 9041')", 1, "^$", "drained")
+	c.ExpectStatus(nil, "migrate --dry-run -j 2 $(pgrep -xf 'sleep 9041')", 1, "^$", "node 2: it takes no jobs now")
 	c.Expect(nil, "ssi undrain 2", "^Job .* has moved from node 1 to node 2")
 
 	c.Script(2, "cd /; setsid -f sh -c 'exec sleep 9042 3>/var/tmp/log' </dev/null >/dev/null 2>&1")

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
@@ -114,8 +115,7 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 		m := j.newSource(c)
 		j.all = append(j.all, m)
 		if err := m.connect(j.ctx, j.eng); err != nil {
-			return nil, errno.New(errno.Unavailable, "", m.To,
-				"it accepts no jobs: it is drained, unreachable or runs an earlier release (%v)", err)
+			return nil, refusedJob(m.To, err)
 		}
 		m.begin(j.eng)
 		if err := cmp.Or(m.readAhead(j.eng, m.PID), m.prepare(j.eng)); err != nil && !exitsSoon(j.eng.ctx, m.PID) {
@@ -125,6 +125,17 @@ func (j *job) add(tree []*image.Child) (added group, err error) {
 	}
 	added.quiet(j.eng)
 	return added, nil
+}
+
+// refusedJob explains why a direct stream for a job could not be opened.
+func refusedJob(target id.Node, err error) error {
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		err = errors.New("it or this node runs an earlier release, which cannot migrate jobs; see `ssi upgrade`")
+	case errors.Is(err, io.EOF): // it has closed the stream instead of admitting it
+		err = errors.New("it takes no jobs now, because it is drained or a daemon is restarting; see `ssi status`")
+	}
+	return errno.New(errno.Unavailable, "", target, "%v", err)
 }
 
 // newSource returns the source for a member. One that has no order gets that of its parent.
