@@ -57,4 +57,8 @@ for route, point in ((HOME, 3), (HOME, "exec", 3)), ((3, 1), (1, "detach", 3)), 
     for victim in route if rounds else ():
         killers.sample(functools.partial(play, *route), victim, rounds)
         killers.sample(functools.partial(play_iod, *route), victim, rounds // 3)
+# The end of the first holder has just orphaned the stopped one. Only holders that were processes are related.
+for _ in range(1 + rounds // 3):
+    migrate(HOME)
+    assert killers.crash(functools.partial(play, 1, HOME), HOME, "kill", 2), "the daemon did not make that call"
 print(f"survived {killers.kills} crashes")

@@ -267,6 +267,8 @@ func (ht *holderTable) free(ids []int32) (done func(), err error) {
 			if err := os.WriteFile(returningMark(pid), []byte(ht.notes().Text(pid)), 0o600); err != nil {
 				return nil, err
 			}
+			// The end of its parent sends SIGHUP to a stopped holder, which dies of that if rexecd crashes.
+			ht.intermediates.killable().Drop(pid)
 		}
 	}
 	for _, pid := range former {
