@@ -21,29 +21,36 @@ type FifoID struct {
 	Inode  uint64 `json:"inode"`
 }
 
+// Held is the reply of MethodHoldFifo.
+type Held struct {
+	// Linked reports that the readers are on another node, which has all the data that was written on this one.
+	Linked bool `json:"linked,omitempty"`
+}
+
 // FifoHold is a connection to iod. The hold lasts until its last descriptor is closed, even if iod restarts.
 type FifoHold interface {
 	io.Closer
 	syscall.Conn
 }
 
-// HoldFifo makes new opens of a FIFO that this node reads wait, on all nodes, until the result is closed.
+// HoldFifo makes new opens of a FIFO wait until the result is closed: on this node, and those of the other end on
+// all nodes.
 // It returns when the writers that were in their open have a descriptor. An earlier release of iod answers with
 // errno.NotFound.
-func HoldFifo(ctx context.Context, fifo FifoID) (FifoHold, error) {
+func HoldFifo(ctx context.Context, fifo FifoID) (_ FifoHold, held Held, _ error) {
 	c, err := api.DialPath(ctx, keeper.IODSocket)
 	if err != nil {
-		return nil, err
+		return nil, held, err
 	}
-	conn, err := c.Upgrade(ctx, MethodHoldFifo, fifo, &struct{}{})
+	conn, err := c.Upgrade(ctx, MethodHoldFifo, fifo, &held)
 	if err != nil {
 		_ = c.Close()
-		return nil, err
+		return nil, held, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
 	if _, err := io.ReadFull(conn, make([]byte, 1)); err != nil {
 		_ = conn.Close()
-		return nil, fmt.Errorf("iod has not confirmed the hold on the FIFO: %w", err)
+		return nil, held, fmt.Errorf("iod has not confirmed the hold on the FIFO: %w", err)
 	}
-	return conn.(FifoHold), nil
+	return conn.(FifoHold), held, nil
 }

@@ -14,8 +14,8 @@
 // A service that runs on every node may have its FIFO on the shared root. A reader that sees only its own node
 // therefore gets ownership for that node's writers instead of EBUSY.
 //
-// Data in flight when the last reader closes is kept for the next reader (leftover.go). While a job that reads a
-// FIFO migrates, opens wait (hold.go).
+// Data in flight when the last reader closes is kept for the next reader (leftover.go). While a job that has a
+// FIFO open migrates, opens wait (hold.go).
 //
 // Ownership is recorded in a file under /run, so it survives a daemon restart. Package relay restores links,
 // leftover data, holds, the opens in progress, and the links that are being dialed (dial.go).

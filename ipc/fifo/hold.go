@@ -21,7 +21,8 @@ import (
 )
 
 // A migration copies the content of a FIFO while its reader is frozen. Data that is written between the copy and the
-// commit would be lost, so the migration holds the FIFO: opens on this node, and links from other nodes, wait.
+// commit would be lost, so the migration holds the FIFO: opens on this node, and links to and from other nodes, wait.
+// That also keeps a new reader from taking the end of a frozen writer for end of file.
 
 // holdTimeout is how long a hold waits for the opens that are in progress.
 const holdTimeout = 500 * time.Millisecond
@@ -76,7 +77,11 @@ func (s *fifos) grant(ctx context.Context, call *api.Call, h *hold) (*os.File, *
 	if !s.awaitOpens(ctx, h) {
 		return nil, nil, errno.New(errno.Unavailable, "", 0, "another process is opening the FIFO")
 	}
-	conn, err := call.Upgrade(struct{}{})
+	linked, err := s.awaitDelivery(ctx, h)
+	if err != nil {
+		return nil, nil, err
+	}
+	conn, err := call.Upgrade(special.Held{Linked: linked})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -137,6 +142,37 @@ func (s *fifos) awaitOpens(ctx context.Context, h *hold) bool {
 		}
 	}
 	return false
+}
+
+// awaitDelivery reports whether a held FIFO has a link to readers on another node. It waits until that node has all
+// the data, which the writes from the job's next node must not overtake.
+func (s *fifos) awaitDelivery(ctx context.Context, h *hold) (linked bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
+	defer cancel()
+	s.mu.Lock()
+	sending := slices.DeleteFunc(slices.Collect(maps.Values(s.table)), func(f *fifo) bool {
+		return f.outlet == nil && f.leftovers[s.host.Self] == nil
+	})
+	s.mu.Unlock()
+	i := slices.IndexFunc(sending, func(f *fifo) bool { return f.is(h.inode()) })
+	if i < 0 {
+		return false, nil
+	}
+	for range retry.Until(ctx, lookTime, settlePoll) {
+		s.mu.Lock()
+		w, left := sending[i].outlet, sending[i].leftovers[s.host.Self]
+		if s.mu.Unlock(); w == nil && left == nil {
+			return false, nil
+		} else if w == nil {
+			continue
+		}
+		if unread, open := w.Unread(); open && unread == 0 {
+			if inFlight, err := w.Sync(ctx); err == nil && !inFlight && !w.Ending() {
+				return true, nil
+			}
+		}
+	}
+	return false, errno.New(errno.Unavailable, "", 0, "its reader on another node has not taken all its data")
 }
 
 // isOpening reports whether a fifo has an open for which a hold must wait. It also forgets the readers that are

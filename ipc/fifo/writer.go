@@ -121,6 +121,11 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	if s.leaveOwnSeat(f); s.seatOf(f) == ownSeat {
 		return wrapperspb.Bool(true), nil
 	}
+	leave, err := s.enter(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	from := ics.Caller(ctx)
 	if err := s.settle(ctx, f); err != nil {
 		return nil, err
@@ -143,7 +148,7 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	if err := s.pruneLeftovers(ctx, f); err != nil {
 		return nil, err
 	}
-	err := s.dial(ctx, f, from.Node, s.linkUser(f), needsWriter)
+	err = s.dial(ctx, f, from.Node, s.linkUser(f), needsWriter)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return wrapperspb.Bool(f.outlet != nil), err

@@ -3,6 +3,7 @@ package migrate_test
 import (
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/test/harness"
 )
 
@@ -29,6 +30,33 @@ done
 			})
 		}
 	}
+}
+
+// TestFifoWriterMigrates: a job keeps a FIFO open for writing while it migrates. Its reader on another node gets every
+// line in order, and end of file only after the last.
+func TestFifoWriterMigrates(t *testing.T) {
+	t.Parallel()
+	c := harness.StartCFS(t, 3)
+	for _, n := range harness.FirstNodes(3) {
+		c.WaitOutput(n, "findmnt -no FSTYPE /", api.KindCFS)
+	}
+	const prelude = `cd $(mktemp -dp /srv); mkfifo p; : >want
+write() { onnode 2 sh -c 'setsid -f sh -c "$0" </dev/null >log 2>&1' "exec 3>p; $1"; }
+started() { until test -s pid; do sleep 0.01; done; pid=$(cat pid); }
+`
+	c.Expect(nil, prelude+`cat p >got &
+write 'echo $$ >pid; i=0; until [ -e moved ]; do echo $((i += 1)) >&3; echo $i >>want; sleep 0.01; done'; started
+for node in 3 2 3 2 1; do
+	lines=$(wc -l <want); until [ $(wc -l <want) -gt $lines ] || ! kill -0 $pid; do sleep 0.01; done
+	migrate -j $node $pid >/dev/null
+done
+kill -0 $pid; : >moved; wait; diff want got; cat log`, "^$")
+	// Data that the reader's node has no room for would be overtaken.
+	c.Expect(nil, prelude+`mkfifo go; { cat go; wc -c; } <p &
+write 'head -c 100000 /dev/zero >&3; echo $$ >pid; exec sleep 9052'; started
+migrate -j 3 $pid 2>&1; : >go
+until migrate -j 3 $pid >/dev/null 2>&1; do :; done; ssi kill $pid; wait`,
+		"^migrate: .*its reader on another node has not taken all its data.*\n100000\n$")
 }
 
 // TestStoppedFifoReader: a reader that is stopped in its open does not count, so a writer on another node waits.

@@ -18,10 +18,24 @@ import (
 	"ssi/vproc/socket"
 )
 
-// kindFifo is a FIFO on CFS that only the members of a job have open. Values are its inode number, its capacity, and 1
-// if its writers have gone. The first of its files in the job has its content as Data. An unlinked FIFO, on any
-// file system, also has File.Special, and is copied.
+// kindFifo is a FIFO on CFS that on this node only the members of a job have open. Values are its inode number, its
+// capacity, 1 if its writers have gone, and where its readers are. The first of its files in the job has its content as
+// Data. An unlinked FIFO, on any file system, also has File.Special, and is copied.
 const kindFifo = "fifo"
+
+// Where the readers of a FIFO are.
+const (
+	readersInJob = iota
+	readersNowhere
+	readersElsewhere
+)
+
+func (f *File) fifoReaders() uint64 {
+	if len(f.Values) < 4 {
+		return readersInJob
+	}
+	return f.Values[3]
+}
 
 const (
 	// holdTimeout is how long iod may take to grant a hold on a FIFO.
@@ -30,7 +44,8 @@ const (
 	claimTimeout = time.Minute
 )
 
-func (s *Snapshot) describeFifo(f *openFile) error {
+func (s *Snapshot) describeFifo(f *openFile) (err error) {
+	readers := uint64(readersInJob)
 	switch {
 	case !s.findsSpecial(f):
 		return errors.New("the FIFO exists only on this node")
@@ -41,15 +56,15 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 			return fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
 		}
 		f.Special = specialOf(f)
-	case f.mode() != unix.O_WRONLY:
-		if err := s.holdFifo(f); err != nil {
+	default:
+		if readers, err = s.holdFifo(f); err != nil {
 			return err
 		}
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
 	hungUp := uint64(sys.Events(f.own, 0)&unix.POLLHUP) / unix.POLLHUP
-	f.Kind, f.Path, f.Values = kindFifo, []byte(f.link), []uint64{f.stat.Ino, uint64(size), hungUp}
-	if key := [2]uint64{f.stat.Dev, f.stat.Ino}; err == nil && !s.set.fifos[key] {
+	f.Kind, f.Path, f.Values = kindFifo, []byte(f.link), []uint64{f.stat.Ino, uint64(size), hungUp, readers}
+	if key := [2]uint64{f.stat.Dev, f.stat.Ino}; err == nil && !s.set.fifos[key] && readers != readersElsewhere {
 		var pieces [][]byte
 		pieces, err = sys.PeekPipe(f.own)
 		f.Data, s.set.fifos[key] = slices.Concat(pieces...), true
@@ -57,25 +72,30 @@ func (s *Snapshot) describeFifo(f *openFile) error {
 	return err
 }
 
-// holdFifo ensures that no other process writes to a FIFO until the snapshot is closed.
-func (s *Snapshot) holdFifo(f *openFile) error {
+// holdFifo ensures that no other process opens a FIFO until the snapshot is closed. It returns where its readers are.
+func (s *Snapshot) holdFifo(f *openFile) (readers uint64, _ error) {
 	ctx, cancel := context.WithTimeout(context.Background(), holdTimeout)
 	defer cancel()
-	hold, err := special.HoldFifo(ctx, special.FifoID{Device: f.stat.Dev, Inode: f.stat.Ino})
+	hold, held, err := special.HoldFifo(ctx, special.FifoID{Device: f.stat.Dev, Inode: f.stat.Ino})
 	if errno.Is(err, errno.NotFound) {
-		return errors.New("iod runs an earlier release, which cannot move a FIFO safely")
+		return 0, errors.New("iod runs an earlier release, which cannot move a FIFO safely")
 	} else if err != nil {
-		return fmt.Errorf("%w; %w", err, socket.ErrBusy)
+		return 0, fmt.Errorf("%w; %w", err, socket.ErrBusy)
 	}
 	s.fifoHolds = append(s.fifoHolds, hold)
-	// A writer may have opened it since s.others was listed.
+	if held.Linked {
+		return readersElsewhere, nil
+	}
+	// Another process may have opened it since s.others was listed.
 	now := others{files: map[string][]holder{},
 		but: func(pid int) bool { return s.others.but(pid) || pid == os.Getpid() }}
 	now.readLinks()
 	if pid := now.userOf(f); pid != 0 {
-		return fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
+		return 0, fmt.Errorf("%w; %w", sharedWith(pid), socket.ErrBusy)
+	} else if sys.Events(f.own, 0)&unix.POLLERR != 0 {
+		return readersNowhere, nil
 	}
-	return nil
+	return readersInJob, nil
 }
 
 // FifoHolds returns the connections that hold the FIFOs of the process. They stay open until Close.
@@ -102,6 +122,11 @@ func reopenFifo(r *Restorer, f *File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+	if f.fifoReaders() == readersElsewhere {
+		if fd, err := r.joinWriters(path, f); !errors.Is(err, unix.ENXIO) { // otherwise they have just closed it
+			return fd, err
+		}
+	}
 	file := special.File(ownLink(path))
 	// A reader that has never had a writer must not see one come and go.
 	if len(f.Data) > 0 || f.mode() == unix.O_WRONLY || f.Values[2] != 0 {
@@ -126,6 +151,21 @@ func reopenFifo(r *Restorer, f *File) (int, error) {
 	return fd, err
 }
 
+// joinWriters opens a FIFO as any writer does. The source still has it open, so its readers see no end of file.
+func (r *Restorer) joinWriters(path int, f *File) (int, error) {
+	fd, err := r.keep(sys.OpenAgain(path, unix.O_WRONLY|unix.O_NONBLOCK))
+	if err != nil {
+		return -1, err
+	}
+	if size, _ := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); size < int(f.Values[1]) { // it may have data
+		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, int(f.Values[1])); err != nil {
+			return -1, err
+		}
+	}
+	_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, int(f.Flags))
+	return fd, err
+}
+
 // writeAll writes to a non-blocking descriptor that must have room.
 func writeAll(fd int, data []byte) error {
 	for len(data) > 0 {
@@ -138,30 +178,35 @@ func writeAll(fd int, data []byte) error {
 	return nil
 }
 
-// FifoReader is a descriptor with which a process reads a FIFO on CFS.
-type FifoReader struct {
+// FifoEnd is a descriptor of a FIFO on CFS that iod does not know about yet.
+type FifoEnd struct {
 	FD    int
 	Inode uint64
+	Mode  int // O_RDONLY or O_WRONLY
 }
 
-// FifoReaders returns the descriptors that need ClaimFifos after a migration.
-func (p *Process) FifoReaders() (readers []FifoReader) {
+// UnclaimedFifos returns the descriptors that need ClaimFifos after a migration.
+func (p *Process) UnclaimedFifos() (ends []FifoEnd) {
 	for _, f := range p.Files {
-		if f.Kind == kindFifo && f.Special == nil && f.mode() != unix.O_WRONLY {
-			readers = append(readers, FifoReader{f.first(), f.Values[0]})
+		switch {
+		case f.Kind != kindFifo || f.Special != nil:
+		case f.mode() != unix.O_WRONLY:
+			ends = append(ends, FifoEnd{f.first(), f.Values[0], unix.O_RDONLY})
+		case f.fifoReaders() != readersInJob: // a reader may have come before the descriptor was here
+			ends = append(ends, FifoEnd{f.first(), f.Values[0], unix.O_WRONLY})
 		}
 	}
-	return readers
+	return ends
 }
 
-// ClaimFifos makes this node the one that reads the FIFOs of a process, which now runs here; see package fifo.
-func ClaimFifos(ctx context.Context, pid int, readers []FifoReader) (failed error) {
+// ClaimFifos connects the FIFOs of a process, which now runs here, to their other ends; see package fifo.
+func ClaimFifos(ctx context.Context, pid int, ends []FifoEnd) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	for _, r := range readers {
+	for _, end := range ends {
 		var err error
 		for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-			if err = claimFifo(holder{proc.Task(pid), r.FD}, r.Inode); !errors.Is(err, unix.EBUSY) {
+			if err = claimFifo(proc.Task(pid), end); !errors.Is(err, unix.EBUSY) {
 				break
 			}
 		}
@@ -170,18 +215,20 @@ func ClaimFifos(ctx context.Context, pid int, readers []FifoReader) (failed erro
 	return failed
 }
 
-func claimFifo(h holder, inode uint64) error {
-	path, err := unix.Open(h.path(), unix.O_PATH|unix.O_CLOEXEC, 0)
+func claimFifo(task int, end FifoEnd) error {
+	path, err := unix.Open(holder{task, end.FD}.path(), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil //nolint:nilerr // the process has closed it
 	}
 	defer func() { _ = unix.Close(path) }()
 	var st unix.Stat_t
-	if unix.Fstat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO || st.Ino != inode {
+	if unix.Fstat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO || st.Ino != end.Inode {
 		return nil // likewise
 	}
-	fd, err := sys.OpenAgain(path, unix.O_RDONLY|unix.O_NONBLOCK)
-	if err != nil {
+	fd, err := sys.OpenAgain(path, end.Mode|unix.O_NONBLOCK)
+	if errors.Is(err, unix.ENXIO) { // it has no reader
+		return nil
+	} else if err != nil {
 		return err
 	}
 	return unix.Close(fd)

@@ -31,7 +31,7 @@
 //	memory.go, precopy.go, postcopy.go       when to send memory; before the freeze; after the commit
 //	template.go                              pages that the members of a group share since fork(2)
 //	recover.go, recover_target.go            finishing a migration after a crash of rexecd
-//	fifo_claims.go                           the FIFOs that an arriving job reads
+//	fifo_claims.go                           the FIFOs of an arriving job
 //	group_commit.go                          finishing the commit of a group after such a crash
 //	pending.go                               waiting for the previous migration of a process
 //	ipc.go                                   SEM_UNDO adjustments and message queue notifications

@@ -12,18 +12,18 @@ import (
 // claimsName is the name under which PID 1 keeps each fifoClaims.
 const claimsName = "migration-fifos"
 
-// fifoClaims lists the FIFOs that an arriving process reads. Their writers wait until this node has claimed them,
+// fifoClaims lists the FIFOs of an arriving process. Their users on other nodes wait until this node has claimed them,
 // which it can only do after the source has closed them. It is stored as JSON.
 type fifoClaims struct {
 	PID   int32
-	Fifos []image.FifoReader
+	Fifos []image.FifoEnd
 
 	record *keeper.Record
 }
 
 // storeClaims returns the claims of a process, or nil if it has none. It must precede the commit.
 func (eng *Engine) storeClaims(dump *image.Process) *fifoClaims {
-	c := &fifoClaims{PID: int32(dump.PID()), Fifos: dump.FifoReaders()}
+	c := &fifoClaims{PID: int32(dump.PID()), Fifos: dump.UnclaimedFifos()}
 	if len(c.Fifos) == 0 {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (eng *Engine) claim(c *fifoClaims) {
 	if eng.ctx.Err() != nil { // the next rexecd continues
 		return
 	} else if err != nil {
-		eng.log.Warn("other nodes cannot write to a FIFO of a migrated job until it opens that again",
+		eng.log.Warn("other nodes cannot use a FIFO of a migrated job until it opens that again",
 			"op", "migrate", "pid", c.PID, "err", err)
 	}
 	c.drop()

@@ -41,7 +41,7 @@ type target struct {
 	ready          atomic.Bool    // frameReady was sent
 	groupCommitted atomic.Bool    // a member of group has been committed
 	pull           *postcopy.Pull // nil without post-copy
-	claims         *fifoClaims    // nil if the process reads no FIFO
+	claims         *fifoClaims    // nil if the process has no FIFO
 
 	postcopyLikely bool        // see flagPostcopy
 	releaseKit     func()      // see postcopy.Service.PreparePull; may be nil
