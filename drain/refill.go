@@ -46,7 +46,7 @@ func (d *Drainer) Refill(ctx context.Context, node id.Node) (elsewhere []Remnant
 // refill migrates the adopted jobs of a home node there, and returns those that stay. If one of them is a server, all
 // return or none, even after an interrupt.
 func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
-	var returned, failed []api.Job
+	var returned, failed, tied []api.Job
 	p.refilling = true
 	defer p.holdPorts(ctx)()
 	lasting, release := p.outlast(ctx)
@@ -56,9 +56,14 @@ func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 		if err != nil && !errno.Is(err, errno.NotFound) { // an earlier release adopts no jobs
 			return nil, err
 		}
-		failed = nil
+		failed, tied = nil, nil
 		before := len(returned)
 		for _, job := range p.serversFirst(survey.Jobs) {
+			if slices.Contains(job.OtherHomes, home) {
+				p.failures[job.PID] = fmt.Errorf("its processes of node %d are tied to those of node %d, "+
+					"by a pipe, a socket, memory or a pidfd", home, job.Home())
+				tied = append(tied, job)
+			}
 			if job.Kind != api.JobFree || job.Home() != home || len(job.PIDs) == 0 {
 				continue
 			} else if p.mustFinish(ctx, job) {
@@ -85,7 +90,7 @@ func (p *pass) refill(ctx context.Context, home id.Node) ([]Remnant, error) {
 		back, err = p.reunite(ctx, returned, failed[0])
 		failed = append(failed, back...)
 	}
-	return p.result(api.Survey{Jobs: failed}).Jobs, err
+	return p.result(api.Survey{Jobs: append(failed, tied...)}).Jobs, err
 }
 
 func (p *pass) returnJob(ctx context.Context, job api.Job) error {

@@ -53,6 +53,8 @@ type Job struct {
 
 	// Origin is the home node of that process, or of the adopted process that has started it. It may be 0; see Home.
 	Origin id.Node `json:"origin,omitempty"`
+	// OtherHomes lists the nodes, other than Home, on which parts of a JobFree began.
+	OtherHomes []id.Node `json:"other_homes,omitempty"`
 
 	PIDs   []id.PID           `json:"pids,omitempty"`   // the members that run on the node
 	Away   map[id.PID]id.Node `json:"away,omitempty"`   // those that have only a surrogate there

@@ -41,5 +41,7 @@ watch 3 d; migrate 1 $(cat pid) 2>&1 && exit 1; ask d 15`,
 			`^migrate: .*process \d+ on this node has a pidfd for process \d+\nsent\nsent, ended\n$`)
 		c.Expect(nil, prelude+"start; watch 2 f; ssi drain 2 | grep -c '2 processes'; ask f 0; ask f 15",
 			"^1\nsent\nsent, ended\n$")
+		c.Expect(nil, prelude+"ssi undrain 2 >/dev/null; start; move 1; watch 1 g; ssi undrain 2",
+			"^Job .* cannot return: its processes of node 2 are tied to those of node 1")
 	})
 }

@@ -19,8 +19,8 @@ import (
 )
 
 // kindFifo is a FIFO on CFS that on this node only the members of a job have open. Values are its inode number, its
-// capacity, 1 if its writers have gone, and where its readers are. The first of its files in the job has its content as
-// Data. An unlinked FIFO, on any file system, also has File.Special, and is copied.
+// capacity, 1 if its writers have gone, and where its readers are. The first of its files in the job has its content
+// as Data. An unlinked FIFO, on any file system, also has File.Special, and is copied.
 const kindFifo = "fifo"
 
 // Where the readers of a FIFO are.

@@ -212,6 +212,13 @@ func describe(members []*Process, kind api.JobKind) api.Job {
 		}
 		job.Away[id.PID(pid)] = p.Away
 	}
+	for _, p := range members {
+		home := cmp.Or(p.Origin, id.PID(p.PID).Home())
+		if kind == api.JobFree && byPID[p.Parent] == nil && home != job.Home() {
+			job.OtherHomes = append(job.OtherHomes, home)
+		}
+	}
+	job.OtherHomes = slices.Compact(slices.Sorted(slices.Values(job.OtherHomes)))
 	slices.SortFunc(job.Addresses, netip.Addr.Compare)
 	job.Addresses = slices.Compact(job.Addresses)
 	return job
