@@ -244,27 +244,30 @@ func (u *undo) begin(f func()) bool {
 // follow waits for the end of a process, and undoes what it has left.
 func (u *undo) follow(p *process) {
 	watched := sync.OnceFunc(func() { close(p.watched) })
+	adopted := false
 	for range retry.Until(u.ctx, time.Millisecond, 100*time.Millisecond) {
-		if u.followFromOrigin(p, watched) {
+		if u.followFromOrigin(p, adopted, watched) {
 			return
 		}
+		adopted = true
 		now, _ := u.host.Session(p.key.origin)
 		p.deputy.assign(p.key, now) // the process has just been alive, so its origin has not reused the PID
 	}
 }
 
-// followFromOrigin is one round of follow. A process outlives its surrogate for a moment. It may also outlive its
-// origin, and then migrate; the result is false if it may have. watched is called after the first answer.
-func (u *undo) followFromOrigin(p *process, watched func()) (ended bool) {
+// followFromOrigin is one round of follow. A process outlives its surrogate for a moment. An adopted one also
+// outlives its origin, and can then migrate; the result is false if it may have. watched is called after the first
+// answer.
+func (u *undo) followFromOrigin(p *process, adopted bool, watched func()) (ended bool) {
 	key, life := p.key, u.host.Life(p.key.origin)
 	heard := func(e watchEvent) {
 		if watched(); e == watchAlive {
 			u.unchecked.remove(p)
 		}
 	}
-	finish := func(hadSurrogate bool) {
-		nodes, adopted := []id.Node{id.Node(p.node.Load())}, !hadSurrogate || life.Err() != nil
-		if nodes[0] == 0 || adopted {
+	finish := func(bool) {
+		nodes := []id.Node{id.Node(p.node.Load())}
+		if adopted = adopted || life.Err() != nil; nodes[0] == 0 || adopted {
 			nodes, _ = u.host.Members()
 		}
 		if adopted { // one pass can miss a process that migrates
@@ -288,7 +291,7 @@ func (u *undo) followFromOrigin(p *process, watched func()) (ended bool) {
 	watch := &Process{Pid: key.pid}
 	if now, _ := u.host.Session(key.origin); now != p.deputy.session() { // its origin may have reused the PID
 		marker, err := os.Stat(key.marker())
-		if err != nil {
+		if adopted = true; err != nil {
 			finish(false)
 			return ended
 		}
@@ -298,6 +301,7 @@ func (u *undo) followFromOrigin(p *process, watched func()) (ended bool) {
 		if heard(e); e == watchBroken {
 			u.unchecked.add(p)
 		}
+		adopted = adopted || e == watchUnsure
 	}, finish)
 	return ended
 }
@@ -321,12 +325,13 @@ type watchEvent int
 const (
 	watchAlive  watchEvent = iota
 	watchEnded             // the process, its node or this daemon
+	watchUnsure            // precedes watchEnded if only a surrogate may have ended
 	watchBroken            // the stream has failed, and will be opened again
 )
 
-// awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and is sure
-// of its end there. Until that returns, it holds back the calls of that node's programs for a moment; see
-// watched.flush. It calls heard after each answer or failure.
+// awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and has said
+// so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush. It calls
+// heard after each answer or failure.
 func (u *undo) awaitEnd(n id.Node, p *Process, heard func(watchEvent), then func(seen bool)) {
 	var once sync.Once
 	defer once.Do(func() { then(false) })
@@ -340,9 +345,12 @@ func (u *undo) awaitEnd(n id.Node, p *Process, heard func(watchEvent), then func
 			if err := proto.Unmarshal(b, &is); err != nil {
 				return err
 			}
+			if is.GetUnsure() {
+				heard(watchUnsure)
+			}
 			if is.GetEnded() {
 				heard(watchEnded)
-				once.Do(func() { then(seen && !is.GetUnsure()) })
+				once.Do(func() { then(seen) })
 				cancel()
 			} else {
 				heard(watchAlive)

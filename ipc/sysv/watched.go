@@ -82,12 +82,13 @@ func returning(pid int32) bool {
 func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process) error) error {
 	pid := p.GetPid()
 	wasReturning := returning(pid)
+	unsure := func() bool { return !p.GetItself() && unix.Access(keeper.EndMark, unix.F_OK) == nil }
 	fd, err := unix.PidfdOpen(int(pid), unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // or it is a thread
 		if wasReturning || returning(pid) {
 			return errReturning
 		}
-		return send(&Process{Ended: true})
+		return send(&Process{Ended: true, Unsure: unsure()})
 	} else if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
@@ -112,7 +113,7 @@ func (w *watched) watchTask(ctx context.Context, p *Process, send func(*Process)
 		return err
 	} else if returning(pid) {
 		return errReturning
-	} else if !p.GetItself() && unix.Access(keeper.EndMark, unix.F_OK) == nil {
+	} else if unsure() {
 		return send(&Process{Ended: true, Unsure: true})
 	}
 	if err = send(&Process{Ended: true}); err == nil {
