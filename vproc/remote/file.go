@@ -120,7 +120,7 @@ func (m *Remote) toFile(ctx context.Context, r *call.Request) call.Outcome {
 			return call.Outcome{Reply: reply}
 		}
 		// The watcher may not have noticed a migration yet, or may have just renamed the file.
-		next, err := m.successor(ctx, *e)
+		next, err := m.files.successor(ctx, *e)
 		if errors.Is(err, os.ErrNotExist) {
 			next, err = m.files.find(r.File), nil
 		}

@@ -32,12 +32,13 @@ func appendAge(b []byte, pid int) []byte {
 
 // successor returns e for the task that now has its process, which may be the same or a zombie. It returns nil if the
 // process is gone, and fails if that is unknown.
-func (m *Remote) successor(ctx context.Context, e entry) (*entry, error) {
-	file, err := os.Lstat(filepath.Join(m.files.dir, e.name()))
+func (f *files) successor(ctx context.Context, e entry) (*entry, error) {
+	file, err := os.Lstat(filepath.Join(f.dir, e.name()))
 	if err != nil || e.target.Thread {
 		return nil, err
 	}
 	opened, pid := time.Since(file.ModTime()), id.PID(e.target.PID)
+	m := f.m
 	r := m.ownRequest(call.PidfdOpen, pid)
 	reply, at := m.askPlace(ctx, pid, ask{r: r})
 	if at == m.self {
@@ -72,7 +73,7 @@ func (f *files) settle(entries []*entry) bool {
 		slots <- struct{}{}
 		lookups.Go(func() {
 			defer func() { <-slots }()
-			next, err := f.m.successor(ctx, *e)
+			next, err := f.successor(ctx, *e)
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			switch {
