@@ -52,10 +52,10 @@ for node in 3 2 3 2 1; do
 done
 kill -0 $pid; : >moved; wait; diff want got; cat log`, "^$")
 	// Data that the reader's node has no room for would be overtaken.
-	c.Expect(nil, prelude+`mkfifo go; { cat go; wc -c; } <p &
+	c.Expect(nil, prelude+`mkfifo go taken; { cat go; head -c 100000 | wc -c; : >taken; cat; } <p &
 write 'head -c 100000 /dev/zero >&3; echo $$ >pid; exec sleep 9052'; started
-migrate -j 3 $pid 2>&1; : >go
-until migrate -j 3 $pid >/dev/null 2>&1; do :; done; ssi kill $pid; wait`,
+migrate -j 3 $pid 2>&1; : >go; cat taken
+migrate -j 3 $pid >/dev/null; ssi kill $pid; wait`,
 		"^migrate: .*its reader on another node has not taken all its data.*\n100000\n$")
 }
 
